@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 from unittest.mock import create_autospec
 
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import globalLogPublisher, textFileLogObserver
 from twisted.python.failure import Failure
@@ -82,6 +82,17 @@ class OutcomeTests(RouterCase):
         self.assert_logged(" s: failed", times=2)
         self.assert_logged("which is ignored", times=0)
         self.assertEqual(len(self.flushLoggedErrors(ValueError)), 2)
+
+    def test_the_log_shows_where_a_returned_failure_was_raised(self) -> None:
+        def check_signature() -> None:
+            raise ValueError("bad signature")
+
+        failure = self.failureResultOf(maybeDeferred(check_signature))
+        self.router.user_event()(lambda event: failure)
+        self.bind()
+        self.send("deploy")
+        (logged,) = self.flushLoggedErrors(ValueError)
+        self.assertIn("in check_signature", logged.getTraceback())
 
     def test_the_observer_receives_outcomes_and_durations(self) -> None:
         @self.router.user_event("a")

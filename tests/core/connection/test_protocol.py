@@ -679,14 +679,24 @@ class HeartbeatTests(ProtocolCase):
 
     def test_any_number_of_tags_adds_five_seconds_to_the_timeout(self) -> None:
         protocol, agent = self.connect(heartbeat=3, connect_timeout=2)
-        changes = [protocol.tags({"load": "1"}) for _ in range(3)]
+        calls = [protocol.tags({"load": "1"}) for _ in range(3)]
+        calls.append(protocol.members())  # a quick command changes nothing
         self.advance(3 + 2 + 4.5)
         self.assertFalse(agent.closed_by_client)
 
         self.advance(0.5)
         agent.finish_closing()
-        for change in changes:
-            self.assertIn("heartbeat within 7.0 s", str(self.error_of(change, ConnectionLost)))
+        for call in calls:
+            self.assertIn("heartbeat within 7.0 s", str(self.error_of(call, ConnectionLost)))
+
+    def test_a_slow_command_keeps_its_time_after_its_call_has_timed_out(self) -> None:
+        for command, body, seconds in (("join", {"Existing": ["a"]}, 120), ("tags", {}, 10)):
+            with case(command):
+                protocol, agent = self.connect()
+                call = protocol.call(command, body, timeout=1)
+                self.advance(seconds)
+                self.failureResultOf(call, RequestTimeout)
+                self.assertFalse(agent.closed_by_client)
 
     def test_the_connection_survives_a_long_queue_of_tags(self) -> None:
         changes = [self.protocol.tags({"load": "1"}) for _ in range(40)]
