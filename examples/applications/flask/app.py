@@ -2,6 +2,7 @@
 
 from uuid import uuid4
 
+from cachelib import SimpleCache
 from flask import Flask
 
 from txserf import blocking
@@ -9,7 +10,8 @@ from txserf import blocking
 app = Flask(__name__)
 serf = blocking.Serf()  # starts nothing, so it is safe before a fork
 view = blocking.ClusterView(serf)
-cache = {}  # for your application to fill; every worker has its own
+# Fill it with cache.set(key, value). After 60 seconds, cache.get(key) returns None.
+cache = SimpleCache(default_timeout=60)  # every worker has its own
 
 
 @app.get("/members")

@@ -12,7 +12,7 @@ from tests.helpers.paths import APPLICATIONS
 from tests.helpers.program import Program, requires, run_program
 from tests.integration.applications.web_server import check_in_gunicorn
 
-pytestmark = requires("flask", "gunicorn", "gevent")
+pytestmark = requires("cachelib", "flask", "gunicorn", "gevent")
 
 
 @pytest.mark.parametrize("worker", ["sync", "gevent"])

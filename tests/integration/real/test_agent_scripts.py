@@ -404,7 +404,7 @@ def test_a_twisted_program_keeps_its_own_handler_of_ctrl_c(node: Node) -> None:
 
 
 @pytest.mark.slow_or_extra
-@requires("flask", "gunicorn")
+@requires("cachelib", "flask", "gunicorn")
 def test_a_worker_of_gunicorn_that_is_replaced_waits_for_the_script(node: Node) -> None:
     folder = APPLICATIONS / "flask"
     options = [f"--chdir={folder}", f"--config={folder}/gunicorn.conf.py", "--bind=127.0.0.1:0"]
