@@ -88,6 +88,7 @@ class OutcomeTests(RouterCase):
             raise ValueError("bad signature")
 
         failure = self.failureResultOf(maybeDeferred(check_signature))
+        failure.cleanFailure()  # as a Deferred does; now only the Failure has the traceback
         self.router.user_event()(lambda event: failure)
         self.bind()
         self.send("deploy")
