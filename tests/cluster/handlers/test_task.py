@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 from unittest.mock import create_autospec
 
-from twisted.internet.defer import Deferred, fail, maybeDeferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 from twisted.logger import globalLogPublisher, textFileLogObserver
 from twisted.python.failure import Failure
@@ -84,12 +84,15 @@ class OutcomeTests(RouterCase):
         self.assertEqual(len(self.flushLoggedErrors(ValueError)), 2)
 
     def test_the_log_shows_where_a_returned_failure_was_raised(self) -> None:
-        def check_signature() -> None:
-            raise ValueError("bad signature")
+        @self.router.user_event()
+        def check_signature(event: UserEvent) -> Failure:
+            try:
+                raise ValueError("bad signature")
+            except ValueError as error:
+                failure = Failure()
+                error.__traceback__ = None  # so that only the Failure has the traceback
+                return failure
 
-        failure = self.failureResultOf(maybeDeferred(check_signature))
-        failure.cleanFailure()  # as a Deferred does; now only the Failure has the traceback
-        self.router.user_event()(lambda event: failure)
         self.bind()
         self.send("deploy")
         (logged,) = self.flushLoggedErrors(ValueError)
