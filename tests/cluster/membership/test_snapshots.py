@@ -169,11 +169,11 @@ class RefusedKeyTests(ViewCase):
     def test_the_view_follows_again_after_a_rollback(self) -> None:
         self.restart_agent("new")
         self.nodes.add("n4")
-        self.restart_agent("")
+        self.restart_agent(auth_key="")
         self.assertFalse(self.view.stale)
         self.assertIn("n4", self.view.members)
 
-    def test_waits_for_a_change_fail_whether_they_began_before_or_after(self) -> None:
+    def test_waits_for_a_change_fail_whether_they_began_before_or_after_the_refusal(self) -> None:
         def wait() -> list[Deferred[Any]]:
             return [self.view.wait_for(4), Deferred.fromCoroutine(anext(self.view.changes()))]
 

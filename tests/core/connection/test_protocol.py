@@ -689,7 +689,7 @@ class HeartbeatTests(ProtocolCase):
         for call in calls:
             self.assertIn("heartbeat within 7.0 s", str(self.error_of(call, ConnectionLost)))
 
-    def test_a_slow_command_keeps_its_time_after_its_call_has_timed_out(self) -> None:
+    def test_the_heartbeat_still_waits_for_a_slow_command_whose_call_has_timed_out(self) -> None:
         for command, body, seconds in (("join", {"Existing": ["a"]}, 120), ("tags", {}, 10)):
             with case(command):
                 protocol, agent = self.connect()

@@ -62,7 +62,7 @@ class ServiceEndpoint:
     :param policy: how a member is chosen. ``random``: at random. ``round-robin``: the next one in
         the order of names, beginning at a random one. ``nearest``: the one with the shortest
         estimated round trip from the agent (`ClusterView.nearest`). Members with an unknown
-        distance come last, in random order. While the agent is unreachable, all distances are
+        distance come last, in random order. While the view is stale, all distances are
         unknown.
     :param tags: as for `ClusterView.select`, like *more_tags*.
     :raises InvalidRequest: for an invalid argument.

@@ -316,13 +316,13 @@ class ClusterView(Service):
         """
         Wait until the members are known.
 
-        From then on, it succeeds until the view stops or its `Serf` closes, even while `stale`.
+        Later calls succeed, even while the view is `stale`, until it stops or its `Serf` closes.
 
         :param timeout: seconds. The default is the timeout of the `Serf`, and ``math.inf`` means no
             limit.
         :returns: a Deferred of this view, which you can cancel. It fails with `RequestTimeout`,
             which says why there is no connection, with `Disconnected` if the view or its `Serf` is
-            stopped, or with `AuthenticationError` if the members are not known yet.
+            stopped, or with `AuthenticationError` if the RPC key is refused before the first list.
         """
         try:
             self._ensure_started()

@@ -98,7 +98,7 @@ async def _redraw_table(context: CommandContext, view: ClusterView, selector: Se
 
         await deferLater(context.serf.clock, _REDRAW_INTERVAL)
         if context.serf.state is SerfState.FAILED:
-            await context.serf.when_connected(math.inf)  # fails if the agent refuses the RPC key
+            await context.serf.when_connected(math.inf)  # ends the command at a refused RPC key
 
 
 def _format_screen(console: Console, members: list[Member], connection_error: str | None) -> str:
