@@ -597,6 +597,7 @@ async def test_only_visible_rows_have_elements(serve: Serve, cluster: EmbeddedCl
         cluster.add(f"node-{number:04}", {"role": roles[number % 2]})
     page = await serve().open()
     await page.wait_for_text("#headline", "All 1,003 alive")
+    await wait_for_status(page, "n1", "alive")  # before that, there is nothing to scroll
     for top, name in ((1e9, "node-0999"), (0, "n1")):
         await page.evaluate(f"document.querySelector('#rows').scrollTop = {top}")
         await wait_for_status(page, name, "alive")
@@ -1032,6 +1033,7 @@ async def test_nothing_is_wider_than_a_phone(serve: Serve, cluster: EmbeddedClus
 
 async def open_details(page: Page, name: str) -> None:
     """Click on a member."""
+    await page.wait_until(row_of(name))  # the list is drawn one frame after the rest of the page
     await page.evaluate(f"{row_of(name)}.click()")
     await page.wait_for_text("#details-name", name)
 
