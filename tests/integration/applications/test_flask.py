@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import runpy
 import shutil
 from pathlib import Path
 
 import pytest
+from twisted.internet.task import Clock
 
 from tests.helpers.agents import Agent, holds_in_time
 from tests.helpers.paths import APPLICATIONS
@@ -56,3 +58,15 @@ def test_a_worker_that_has_never_reached_its_agent_exits_quietly(
         server.wait_for_output("cannot connect")
         assert server.terminate() == 0
     assert "Traceback" not in server.output
+
+
+def test_an_entry_of_the_cache_expires_after_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise, a worker that has missed an event would keep its old entries for good."""
+    clock = Clock()
+    monkeypatch.setattr("cachelib.simple.time", clock.seconds)
+    cache = runpy.run_path(str(APPLICATIONS / "flask" / "app.py"))["cache"]
+    cache.set("key", "value")
+    clock.advance(59)
+    assert cache.get("key") == "value"
+    clock.advance(2)
+    assert cache.get("key") is None
