@@ -23,7 +23,7 @@ txserf = ServiceMaker(
 
 @implementer(IPlugin, IStreamClientEndpointStringParserWithReactor)
 class _ServiceEndpointParser:
-    """Creates a ``txserf.ServiceEndpoint`` for ``serf:role=web:port=8080``."""
+    """Creates a ``txserf.ServiceEndpoint`` for ``serf:role=web:portTag=http``."""
 
     prefix = "serf"
 

@@ -39,6 +39,10 @@ class EndpointCase(ViewCase):
         return [port for _, port in self.addresses]
 
     @property
+    def timeouts(self) -> list[float]:
+        return [timeout for _host, _port, _factory, timeout, _local in self.attempts]
+
+    @property
     def last_factory(self) -> Any:
         """The factory of the latest connection attempt."""
         _host, _port, factory, *_ = self.attempts[-1]

@@ -43,19 +43,20 @@ class ClientStringTests(EndpointCase):
             self.run_for(0.5)
             self.successResultOf(stopped)
 
-    def test_a_description_can_set_policy_agent_and_port_tag(self) -> None:
+    def test_a_description_can_set_policy_timeout_agent_and_port_tag(self) -> None:
         self.begin_with_first_member()
         self.use_embedded_agent()
         for number in (1, 2):
             self.nodes.add(f"w{number}", {"role": "web", "http": f"800{number}"})
         endpoint = self.from_string(
-            r"serf:role=web:portTag=http:policy=round-robin:agent=10.0.0.1\:7373"
+            r"serf:role=web:portTag=http:policy=round-robin:timeout=1.5:agent=10.0.0.1\:7373"
         )
         for _ in range(3):
             connecting = endpoint.connect(FACTORY)
             self.run_for(0.5)
             self.accept(connecting)
         self.assertEqual(self.ports, [8001, 8002, 8001])
+        self.assertEqual(self.timeouts, [1.5] * 3)
         self.assertEqual(repr(endpoint), "<ServiceEndpoint: role='web'>")
         self.shut_down()
 
@@ -119,6 +120,10 @@ class ClientStringTests(EndpointCase):
             ("serf:port=http", "from 1 to 65535, not 'http'"),
             ("serf:port=99999", "from 1 to 65535, not '99999'"),
             ("serf:port=80:policy=fastest", "policy"),
+            ("serf:port=80:timeout=3s", "serf: timeout must be a finite number of seconds"),
+            ("serf:port=80:timeout=", "above 0, not ''"),
+            ("serf:port=80:timeout=0", "above 0, not '0'"),
+            ("serf:port=80:timeout=inf", "above 0, not 'inf'"),
         ]:
             with case(description):
                 error = self.assertRaises(InvalidRequest, self.from_string, description)

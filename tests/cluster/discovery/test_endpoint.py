@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Any
 from unittest.mock import Mock
@@ -28,8 +29,18 @@ class ConnectCase(EndpointCase):
         self.run_for(0.2)
         return connecting
 
+    def attempted_ports(self, endpoint: ServiceEndpoint) -> list[int]:
+        """Refuse every attempt of one connect(), and return their ports."""
+        before = len(self.attempts)
+        connecting = self.start_connecting(endpoint)
+        self.run_for(0.5)
+        while not connecting.called:
+            self.refuse()
+        self.failureResultOf(connecting, ConnectError)
+        return self.ports[before:]
 
-class ConnectTests(ConnectCase):
+
+class ThreeServersCase(ConnectCase):
     def setUp(self) -> None:
         super().setUp()
         for number in (1, 2, 3):
@@ -43,6 +54,8 @@ class ConnectTests(ConnectCase):
             view = self.ready_view()
         return ServiceEndpoint(view, policy="round-robin", **options)
 
+
+class ConnectTests(ThreeServersCase):
     def test_connect_starts_the_view_and_waits_until_it_is_ready(self) -> None:
         view = self.new_view()
         endpoint = self.round_robin(view, port_tag=None, port=8001)
@@ -54,9 +67,14 @@ class ConnectTests(ConnectCase):
         self.assertEqual(self.addresses, [])
         self.run_for(0.2)
         self.assertEqual(self.addresses, [("127.0.0.1", 8001)])
-        self.assertEqual(self.attempts[0][3], constant.CONNECT_TIMEOUT)
+        self.assertEqual(self.timeouts, [constant.CONNECT_TIMEOUT])
         self.assertNoResult(connecting)
         self.accept(connecting)
+
+    def test_every_member_gets_the_connect_timeout(self) -> None:
+        self.start_connecting(self.round_robin(connect_timeout=0.5))
+        self.refuse()
+        self.assertEqual(self.timeouts, [0.5, 0.5])
 
     def test_the_error_lists_every_failed_attempt(self) -> None:
         connecting = self.start_connecting(self.round_robin())
@@ -276,6 +294,67 @@ class ConnectTests(ConnectCase):
         self.assertEqual(len(self.attempts), 1)
 
 
+class FailedMemberTests(ThreeServersCase):
+    def fail_members(self, *names: str) -> None:
+        for name in names:
+            self.nodes.fail(name)
+        self.run_for(EVENT_DELAY)
+
+    def test_failed_members_are_not_tried_by_default(self) -> None:
+        self.fail_members("w1", "w2", "w3")
+        self.failureResultOf(self.start_connecting(self.round_robin()), NoMember)
+
+    def test_failed_members_come_after_live_ones_even_if_those_are_avoided(self) -> None:
+        self.fail_members("w1", "w2")
+        endpoint = self.round_robin(try_failed=True)
+        for _ in range(2):
+            connecting = self.start_connecting(endpoint)
+            self.refuse()
+            self.accept(connecting)
+        self.assertEqual(self.ports, [8003, 8001, 8003, 8001])
+
+    def test_only_failed_members_with_the_tags_are_tried_and_each_only_once(self) -> None:
+        self.add_node("db", role="db", http="8004")
+        self.fail_members("db", "w1", "w2", "w3")
+        endpoint = self.round_robin(try_failed=True)
+        self.assertEqual(self.attempted_ports(endpoint), [8001, 8002, 8003])
+
+    def test_members_that_have_left_or_are_leaving_are_never_tried(self) -> None:
+        self.nodes.leave("w1")
+        self.fail_members("w3")
+        self.nodes.fail("w2")
+        self.serf.force_leave("w2")  # it is "leaving" until the agent notices the failure
+        self.run_for(0.5)
+        view = self.ready_view(resync=10)
+        statuses = [member.status for member in view.select(status=None, role="web")]
+        self.assertEqual(statuses, ["left", "leaving", "failed"])
+        self.assertEqual(self.attempted_ports(self.round_robin(view, try_failed=True)), [8003])
+
+    def test_live_members_without_their_port_tag_do_not_hide_the_failed_ones(self) -> None:
+        for number in range(5):
+            self.add_node(f"draining{number}", role="web")
+        self.fail_members("w1", "w2", "w3")
+        self.accept(self.start_connecting(self.round_robin(try_failed=True)))
+
+    def test_failed_members_share_the_connections_that_a_live_one_refuses(self) -> None:
+        self.fail_members("w2", "w3")
+        endpoint = ServiceEndpoint(
+            self.ready_view(), port_tag="http", policy="round-robin", try_failed=True, role="web"
+        )
+        for _ in range(40):
+            connecting = self.start_connecting(endpoint)
+            self.refuse()
+            self.accept(connecting)
+        self.assertEqual(set(self.ports), {8001, 8002, 8003})
+
+    def test_a_failed_member_that_was_unreachable_is_tried_last(self) -> None:
+        self.fail_members("w1", "w2", "w3")
+        endpoint = self.round_robin(try_failed=True)
+        self.start_connecting(endpoint)
+        self.refuse()
+        self.assertEqual(self.attempted_ports(endpoint), [8002, 8003, 8001])
+
+
 class NearestTests(ConnectCase):
     def setUp(self) -> None:
         super().setUp()
@@ -286,16 +365,6 @@ class NearestTests(ConnectCase):
         ):
             self.nodes.add(name, {"role": "web", "http": port}).latency = latency
         self.run_for(30.0)  # The agents measure their distances.
-
-    def attempted_ports(self, endpoint: ServiceEndpoint) -> list[int]:
-        """Refuse every attempt of one connect(), and return their ports."""
-        before = len(self.attempts)
-        connecting = self.start_connecting(endpoint)
-        self.run_for(0.5)
-        while not connecting.called:
-            self.refuse()
-        self.failureResultOf(connecting, ConnectError)
-        return self.ports[before:]
 
     def test_members_are_tried_by_distance_with_unknown_ones_last(self) -> None:
         endpoint = self.nearest_endpoint()
@@ -347,6 +416,10 @@ class ArgumentTests(EndpointCase):
             ("port_tag", view, {"port_tag": 80}),
             ("policy", view, {"port": 80, "policy": "fastest"}),
             ("policy", view, {"port": 80, "policy": None}),
+            ("connect_timeout", view, {"port": 80, "connect_timeout": 0}),
+            ("connect_timeout", view, {"port": 80, "connect_timeout": math.inf}),
+            ("connect_timeout", view, {"port": 80, "connect_timeout": "3"}),
+            ("try_failed", view, {"port": 80, "try_failed": "false"}),
             ("tags", view, {"port": 80, "tags": ["role"]}),
             ("ServiceEndpoint: tag 'role'", view, {"port": 80, "role": 1}),
         ]
