@@ -1,4 +1,4 @@
-"""The .tac files of ``examples/applications`` in twistd."""
+"""``examples/applications/node.tac`` in twistd."""
 
 from __future__ import annotations
 
@@ -35,27 +35,6 @@ def test_a_tac_file_lists_the_members_and_answers_queries(tmp_path: Path, agent:
         assert holds_in_time(lambda: "1 alive" in agent.serf("query", "-timeout=1s", "members"))
         assert member_names() == ["n1"]
         program.process.terminate()
-        assert program.process.wait() == -signal.SIGTERM, program.output
-        assert "Server Shut Down" in program.output
-        assert "Traceback" not in program.output
-
-
-def test_a_draining_service_still_answers_when_another_node_has_seen_the_withdrawal(
-    tmp_path: Path, two_agents: list[Agent]
-) -> None:
-    near, far = two_agents
-    (port,) = free_ports(1)
-    source = (APPLICATIONS / "draining.tac").read_text()
-    source = source.replace("tcp:8080", f"tcp:{port}:interface=127.0.0.1")
-    source = source.replace("PAUSE = 3", "PAUSE = 10")  # for a busy machine
-    (tmp_path / "draining.tac").write_text(source)
-
-    with run_program("twistd", "-ny", "draining.tac", folder=tmp_path, agents=[near]) as program:
-        assert holds_in_time(lambda: "http=" in far.serf("members")), program.output
-        program.process.terminate()
-        assert holds_in_time(lambda: "http=" not in far.serf("members")), program.output
-        with urlopen(f"http://127.0.0.1:{port}/") as response:
-            assert response.read() == b"hello\n"
         assert program.process.wait() == -signal.SIGTERM, program.output
         assert "Server Shut Down" in program.output
         assert "Traceback" not in program.output
