@@ -189,6 +189,14 @@ class FailedMemberTests(RequestCase):
         self.respond(response)
         self.assertEqual(self.ports, [8001, 8001])
 
+    def test_a_pool_repeats_a_get_on_a_member_that_has_recovered_since(self) -> None:
+        response, protocol = self.send_on_pooled_connection(b"GET")
+        self.nodes.recover("w1")
+        self.nodes.settle(self.clock)
+        protocol.connectionLost(Failure(ConnectionAborted()))
+        self.respond(response)
+        self.assertEqual(self.ports, [8001, 8001])
+
     def test_a_pool_does_not_repeat_a_get_on_a_member_that_has_left_since(self) -> None:
         response, protocol = self.send_on_pooled_connection(b"GET")
         self.serf.force_leave("w1")
@@ -213,6 +221,7 @@ class HungServerTests(RequestCase):
         self.nodes.settle(self.clock)
         self.client = self.agent(port_tag="http")
         self.log = Log(self)
+        self.patch(self.clock, "running", True)
 
     def send_request_that_times_out(self, timeout: float = 1.0) -> None:
         response = self.client.request(b"GET", b"http://web/")
@@ -245,6 +254,21 @@ class HungServerTests(RequestCase):
         for timeout in (1.0, 30.0):
             self.send_request_that_times_out(timeout)
         self.run_for(31.0)
+        self.assertEqual(self.log.texts, [])
+
+    def test_a_shutdown_logs_nothing_even_after_an_earlier_slow_page(self) -> None:
+        reactor: Any = self.clock
+        self.hang_for(1)
+        self.run_for(60.0)
+        waiting = self.get(self.client)
+        protocol = self.accept_request()
+        connecting = self.get(self.client)
+
+        reactor.crash()  # a real reactor also does this before it drops all connections
+        protocol.connectionLost(Failure(ConnectionAborted()))
+        self.refuse()
+        self.failureResultOf(waiting, ResponseNeverReceived)
+        self.failureResultOf(connecting)
         self.assertEqual(self.log.texts, [])
 
     def test_after_a_success_it_takes_another_ten_seconds_to_be_named(self) -> None:
