@@ -2,7 +2,7 @@
 Fetch a page from the members of a role, whichever are alive.
 
     python web_client.py ROLE PORT_TAG PATH [TIMES]
-    python web_client.py web http /index.html 10
+    python web_client.py web http / 10
 
 Each member with the tag ``role=ROLE`` has a web server at its gossip address, at the port in its
 tag PORT_TAG. The requests go to these in turn. If a server can't be reached, the next one gets the

@@ -21,7 +21,7 @@ class SlowPage(resource.Resource):
         reactor.callLater(1, request.finish)
         return server.NOT_DONE_YET
 
-root.putChild(b"index.html", SlowPage())
+root.putChild(b"", SlowPage())
 """
 
 # Ten requests a second, each of which takes a second, so that some are always in flight.
