@@ -63,6 +63,14 @@ class WatchTests(CliCase):
         self.assertEqual(names, ["NAME", "n3", "n1", "n2"])
         self.failureResultOf(command.cancel(), CancelledError)
 
+    def test_a_tag_that_does_not_fit_ends_with_a_mark(self) -> None:
+        self.patch(os, "environ", {"TERM": "xterm", "NO_COLOR": "1"})
+        self.cluster.add("web1", {"version": "1234567890" * 10})
+        command = self.start("members", "--watch", "web1", out=Terminal())
+        self.advance(0.5)
+        self.assertRegex(command.output, r"\nweb1 .* version=\d+\.\.\.\x1b\[K")
+        self.failureResultOf(command.cancel(), CancelledError)
+
     def test_the_table_shows_that_the_agent_is_unreachable(self) -> None:
         self.patch(os, "environ", {"TERM": "xterm", "NO_COLOR": "1"})
         self.hosts = self.hosts[:1]

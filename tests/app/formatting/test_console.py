@@ -89,6 +89,17 @@ class ConsoleTests(SynchronousTestCase):
         self.assertEqual(content.split("\x1b[K\r\n"), ["1", "2", "and 2 more", ""])
         self.assertNotIn("more", fits)
 
+    def test_a_screen_marks_every_cut_and_leaves_the_last_column_free(self) -> None:
+        cases = {
+            "123456789": "123456789",
+            "1234567890": "123456...",
+            "配置配置配": "配置配...",
+            f"n1 {GREEN}alive{RESET} role=web": f"n1 {GREEN}ali{RESET}...",
+        }
+        for line, expected in cases.items():
+            with case(line), mock.patch.object(Console, "size", os.terminal_size((10, 4))):
+                self.assertIn(f"\x1b[H{expected}\x1b[K", self.console.format_screen([line]))
+
     def test_a_pipe_has_the_default_size(self) -> None:
         self.assertEqual(self.plain.size, (80, 24))
 
