@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.interfaces import IReactorFromThreads
+from twisted.internet.task import Clock
 from zope.interface import implementer
 
 from tests.helpers.folders import new_folder
@@ -25,7 +26,7 @@ from txserf._app.service.templates import TemplateService
 
 
 @implementer(IReactorFromThreads)
-class FakeReactor:
+class FakeReactor(Clock):
     """A reactor whose `callFromThread` calls the function immediately."""
 
     def callFromThread(self, callable: Callable[..., Any], *args: object, **kwargs: object) -> None:
@@ -49,6 +50,7 @@ class ReloadCase(RouterCase):
         os.chdir(new_folder(self))
         self.patch(sys, "path", list(sys.path))
         self.options = Options()
+        self.reactor = FakeReactor()
 
         # As in a service with several hosts, the templates have a Serf of their own.
         template_serf = Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock)
@@ -68,7 +70,7 @@ class ReloadCase(RouterCase):
         self.router = self.options.context.config.router
         self.service = self.bind()
         reloader = Reloader(
-            self.options.context, self.serf, self.service, self.templates, reactor=FakeReactor()
+            self.options.context, self.serf, self.service, self.templates, reactor=self.reactor
         )
         reloader.startService()
         self.addCleanup(reloader.stopService)
@@ -98,31 +100,52 @@ class SignalTests(ReloadCase):
             program.communicate()
         self.assertEqual(program.returncode, 0)
 
+    def start_on_terminal(self, sighup: signal.Handlers = signal.SIG_DFL) -> Reloader:
+        """Start a service whose terminal is open until `terminals` is cleared."""
+        self.terminals = {0}
+        self.patch(os, "isatty", self.terminals.__contains__)
+        self.sigterms: list[int] = []
+        self.set_signal_handler(signal.SIGTERM, lambda number, frame: self.sigterms.append(number))
+        self.set_signal_handler(signal.SIGHUP, sighup)
+        return self.start_reloader()
+
     def test_sighup_terminates_only_if_the_terminal_is_closed(self) -> None:
-        terminals = {0, 1, 2}
-        self.patch(os, "isatty", terminals.__contains__)
-        received: list[int] = []
-
-        self.set_signal_handler(signal.SIGTERM, lambda number, frame: received.append(number))
-        self.set_signal_handler(signal.SIGHUP, signal.SIG_DFL)
-        self.start_reloader()
+        self.start_on_terminal()
         os.kill(os.getpid(), signal.SIGHUP)
+        self.reactor.advance(5)
         self.assert_logged("reloaded: ")
-        self.assertEqual(received, [])
+        self.assertEqual(self.sigterms, [])
 
-        terminals.clear()
+        self.terminals.clear()
         os.kill(os.getpid(), signal.SIGHUP)
         self.assert_logged("because the terminal was closed")
-        self.assertEqual(received, [signal.SIGTERM])
+        self.assertEqual(self.sigterms, [signal.SIGTERM])
+
+    def test_a_terminal_that_closes_after_its_sighups_terminates_the_service_once(self) -> None:
+        self.start_on_terminal()
+        for _ in ("the shell", "the kernel"):
+            os.kill(os.getpid(), signal.SIGHUP)
+        self.reactor.advance(0.5)
+        self.terminals.clear()
+        self.reactor.advance(0.5)
+        self.assert_logged("because the terminal was closed")
+        self.assertEqual(self.sigterms, [signal.SIGTERM])
+
+    def test_a_terminal_that_closes_during_the_drain_does_not_interrupt_it(self) -> None:
+        reloader = self.start_on_terminal()
+        os.kill(os.getpid(), signal.SIGHUP)
+        reloader.stopService()
+        self.terminals.clear()
+        self.reactor.advance(5)
+        self.assertEqual(self.sigterms, [])
 
     def test_under_nohup_the_service_outlives_its_terminal(self) -> None:
-        terminals = {0}
-        self.patch(os, "isatty", terminals.__contains__)
-        self.set_signal_handler(signal.SIGHUP, signal.SIG_IGN)
-        self.start_reloader()
-        terminals.clear()
+        self.start_on_terminal(sighup=signal.SIG_IGN)
+        self.terminals.clear()
         os.kill(os.getpid(), signal.SIGHUP)
+        self.reactor.advance(5)
         self.assert_logged("reloaded: ")
+        self.assertEqual(self.sigterms, [])
 
     def test_sighup_does_nothing_during_the_drain(self) -> None:
         self.set_signal_handler(signal.SIGHUP, signal.SIG_DFL)
