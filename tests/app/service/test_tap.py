@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import os
 import re
@@ -97,12 +98,12 @@ class MakeServiceTests(OptionsCase):
                 (serf,) = (child for child in service if isinstance(child, Serf))
                 self.assertEqual([host.auth_key for host in serf.factory.hosts], [""])
 
-    def print_event(self, encoding: str) -> bytes:
+    def print_event(self, encoding: str, *arguments: str) -> bytes:
         """Show an event with a Japanese name on a standard output of that encoding."""
         path = self.folder / "output"
         with path.open("w", encoding=encoding) as stdout:
             self.patch(sys, "__stdout__", stdout)
-            service = self.make_service()
+            service = self.make_service(*arguments)
             (printer,) = (child for child in service if isinstance(child, EventPrinter))
             printer._write(printer._format(UserEvent("\u914d\u5099-\xe9", b"v2", ltime=1)))
             output.flush_all()
@@ -113,6 +114,10 @@ class MakeServiceTests(OptionsCase):
         self.assertEqual(
             self.print_event("utf-8"), "AT user \u914d\u5099-\xe9 ltime=1 v2\n".encode()
         )
+
+    def test_with_a_json_log_the_events_are_json_too(self) -> None:
+        event = json.loads(self.print_event("utf-8", "--log-format", "json"))
+        self.assertEqual((event["type"], event["payload"]), ("user", "v2"))
 
     def test_a_closed_stdout_fails_the_service(self) -> None:
         reader, writer = os.pipe()
@@ -162,11 +167,31 @@ class TerminalTests(OptionsCase):
 
     def test_the_demo_logs_only_warnings_and_errors(self) -> None:
         observer = self.observer("--embedded", "1", nodaemon=1)()
+        self.assertTrue(ILogObserver.providedBy(observer))  # or twistd takes it for a legacy one
         log = Logger(observer=observer, namespace="x")
         log.info("all is well")
         log.warn("look out")
         self.assertNotIn("all is well", self.read_stderr())
         self.assertIn("look out", self.read_stderr())
+
+    def test_a_simulation_with_work_to_do_shows_the_whole_log(self) -> None:
+        self.write_file("import txserf; router = txserf.Router()", "terminal_app.py")
+        self.addCleanup(sys.modules.pop, "terminal_app", None)
+        self.write_file("", "t.j2")
+        for work in ("--handler=true", "--app=terminal_app:router", "--template=t.j2:out"):
+            with case(work):
+                observer = self.observer("--embedded", "1", work, nodaemon=1)()
+                Logger(observer=observer, namespace="x").info(work)
+                self.assertIn(work, self.read_stderr())
+
+    def test_the_log_appears_when_a_reload_adds_the_first_handler(self) -> None:
+        context = self.load_options("--config", self.write_file("embedded = 1"), nodaemon=1)
+        service: Any = tap.make_service(context)
+        log = Logger(observer=service._make_observer(), namespace="x")
+        self.write_file('embedded = 1\nhandler = ["true"]')
+        context.config = context.loader.reload(context.config)
+        log.info("it ran")
+        self.assertIn("it ran", self.read_stderr())
 
     def test_the_log_is_not_filtered_otherwise(self) -> None:
         observer = self.observer("--embedded", "1", "--embedded-quiet", nodaemon=1)()

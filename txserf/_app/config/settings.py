@@ -233,7 +233,7 @@ SETTINGS = (
     Setting(
         "log-format",
         _FORMAT,
-        "Write the log as text or as json, with one object per line.",
+        "Write the log and the printed events as text, or as json with one object per line.",
         default="text",
     ),
     Setting(
