@@ -120,6 +120,21 @@ def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(
     assert "before fork()" in output
 
 
+def test_reading_stale_starts_the_view_again_in_a_child(run_program: ProgramRunner) -> None:
+    output = run_program("""
+        import time
+        view.when_ready()
+        if os.fork() == 0:
+            signal.alarm(int(HANG_TIMEOUT))
+            while view.stale:
+                time.sleep(0.01)
+            print("live")
+            sys.exit()
+        os.wait()
+    """)
+    assert output == "live"
+
+
 @pytest.mark.linux
 def test_a_child_does_not_keep_the_connection_of_its_parent_open(
     run_program: ProgramRunner,
