@@ -7,7 +7,7 @@ import tracemalloc
 from typing import Any
 from unittest import mock
 
-from tests.app.web.web_case import TOKEN, ActionCase, MemoryClient
+from tests.app.web.web_case import OPENING, TOKEN, ActionCase, MemoryClient
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from txserf import Host
@@ -290,7 +290,7 @@ class EventsTests(EventCase):
         )
         self.assertEqual(client.response.headers["cache-control"], "no-store")
 
-        self.assertEqual(client.response.body, ":\n\n")
+        self.assertRegex(client.response.body, rf"\A{OPENING}\Z")
 
         self.send("deploy", b"v2")
         ((kind, data),) = client.events
@@ -366,6 +366,17 @@ class EventsTests(EventCase):
 
         self.assertEqual(self.subscribe(Last_Event_ID=str(gap["id"])).events, [])
 
+    def test_a_client_can_resume_before_its_first_event(self) -> None:
+        self.send("deploy", b"v1")
+        client = self.start_request("/events?type=user:deploy")
+        client.disconnect()
+        self.send("deploy", b"v2")
+
+        first_id = client.response.body.split()[-1]
+        resumed = self.start_request("/events?type=user:deploy", Last_Event_ID=first_id)
+        self.assertEqual([data["payload"] for _, data in resumed.events], ["v2"])
+        self.assertEqual(resumed.response.body.count("id: "), 1, "no id may precede the replay")
+
     def test_a_client_that_missed_too_many_events_receives_a_gap(self) -> None:
         for _ in range(sse.REPLAY_LIMIT + 1):
             self.publish(1)
@@ -375,7 +386,7 @@ class EventsTests(EventCase):
     def test_a_keepalive_is_sent_every_fifteen_seconds(self) -> None:
         client = self.subscribe()
         self.run_for(30.1)
-        self.assertEqual(client.response.body, ":\n\n" * 3)
+        self.assertRegex(client.response.body, rf"\A{OPENING}:\n\n:\n\n\Z")
 
     def test_the_subscriber_limit_only_refuses_new_subscribers(self) -> None:
         self.patch(sse, "SUBSCRIBERS_LIMIT", 2)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.app.web.web_case import AbortableTransport, ActionCase, MemoryClient
+from tests.app.web.web_case import OPENING, AbortableTransport, ActionCase, MemoryClient
 from tests.helpers.loop_cases import case
 from txserf._app.web import api, server
 
@@ -85,7 +85,8 @@ class InputTests(ActionCase):
         self.assertTrue(client.transport.disconnecting)
 
     def test_huge_numbers_in_headers_cause_no_traceback(self) -> None:
-        self.assertEqual(self.subscribe(Last_Event_ID="9" * 5000).response.body, ":\n\n")
+        body = self.subscribe(Last_Event_ID="9" * 5000).response.body
+        self.assertRegex(body, rf"\A{OPENING}\Z")
 
         self.assertEqual(self.get("/state").json["readers"], 1)
 

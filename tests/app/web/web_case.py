@@ -16,6 +16,9 @@ from txserf._app.web.server import LimitedSite
 
 TOKEN = "t0ken-s3cret"
 
+#: A pattern for the first bytes of ``/events``: a comment, and an id without data.
+OPENING = r":\n\nid: \d+\n\n"
+
 
 class Response(NamedTuple):
     """An HTTP response. The names of its headers are in lower case."""
