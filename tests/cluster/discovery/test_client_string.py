@@ -60,6 +60,14 @@ class ClientStringTests(EndpointCase):
         self.assertEqual(repr(endpoint), "<ServiceEndpoint: role='web'>")
         self.shut_down()
 
+    def test_without_a_timeout_a_member_gets_five_seconds(self) -> None:
+        self.use_embedded_agent()
+        connecting = self.from_string("serf:port=80").connect(FACTORY)
+        self.run_for(0.5)
+        self.accept(connecting)
+        self.assertEqual(self.timeouts, [5.0])
+        self.shut_down()
+
     def test_endpoints_with_the_same_reactor_and_agent_share_a_view(self) -> None:
         default = view_of(self.from_string("serf:port=80"))
         with_tag = view_of(self.from_string("serf:port=80:role=web"))

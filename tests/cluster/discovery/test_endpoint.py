@@ -152,6 +152,28 @@ class ConnectTests(ThreeServersCase):
         self.refuse()
         self.assertEqual(self.ports, [8002, 8003, 8001])
 
+    def test_a_success_on_another_port_does_not_end_the_outage_of_a_member(self) -> None:
+        self.add_node("db", role="db", sql="5432", http="8080")
+        cases: list[tuple[dict[str, Any], dict[str, Any]]] = [
+            ({"port": 5432}, {"port": 8080}),
+            ({"port_tag": "sql"}, {"port_tag": "http"}),
+        ]
+        log = Log(self)
+        for broken, working in cases:
+            with case(broken):
+                view = self.ready_view()
+                log.events.clear()
+                for _ in range(2):
+                    self.attempted_ports(ServiceEndpoint(view, role="db", **broken))
+                    self.accept(self.start_connecting(ServiceEndpoint(view, role="db", **working)))
+                self.assertEqual(log.texts, ["avoiding member db: connection refused"])
+
+    def test_a_member_is_not_avoided_after_a_failure_on_another_port(self) -> None:
+        view = self.ready_view()
+        self.start_connecting(self.round_robin(view, port_tag=None, port=9000))
+        self.refuse()
+        self.assertEqual(self.attempted_ports(self.round_robin(view)), [8001, 8002, 8003])
+
     def test_an_unreachable_member_is_logged_once_until_it_has_worked_again(self) -> None:
         view = self.ready_view()
         log = Log(self)

@@ -285,3 +285,10 @@ class HungServerTests(RequestCase):
         self.refuse()
         self.failureResultOf(response)
         self.assertEqual(self.log.texts, [self.WARNING, "avoiding member w1: connection refused"])
+
+    def test_a_refusal_does_not_hide_a_later_hang(self) -> None:
+        response = self.get(self.client)
+        self.refuse()
+        self.failureResultOf(response)
+        self.hang_for(13)
+        self.assertEqual(self.log.texts, ["avoiding member w1: connection refused", self.WARNING])
