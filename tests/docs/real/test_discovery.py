@@ -43,6 +43,9 @@ reactor.callWhenRunning(task.LoopingCall(start_request).start, 0.1)
 reactor.run()
 """
 
+# A variable that is defined as the manual says. nginx refuses this map without its quotes.
+OWN_VARIABLE = r'map \$http_cookie \$shard { default ""; "~id=[0-9]{4};" "a b"; }'
+
 
 @pytest.mark.linux
 def test_the_http_client_loses_no_request_when_a_draining_server_stops(tmp_path: Path) -> None:
@@ -85,7 +88,8 @@ def test_the_http_client_loses_no_request_when_a_draining_server_stops(tmp_path:
 def test_the_check_for_nginx_keeps_the_last_good_file(
     shared_cluster: list[Agent], tmp_path: Path, servers: str, complaint: str
 ) -> None:
-    (tmp_path / "check-nginx").write_text(documented_program("docs/templates.rst", "nginx -t"))
+    script = documented_program("docs/templates.rst", "nginx -t")
+    (tmp_path / "check-nginx").write_text(script.replace("http {", "http { " + OWN_VARIABLE))
     argv = ["txserf", "template", "web.j2", "web.conf", "--check", "sh check-nginx %s"]
 
     def write_upstream(content: str, *, exit_code: int) -> str:
@@ -94,6 +98,7 @@ def test_the_check_for_nginx_keeps_the_last_good_file(
             assert program.process.wait(HANG_TIMEOUT) == exit_code, program.output
             return program.output
 
-    write_upstream("server 127.0.0.1:8080;", exit_code=0)
+    good = "hash $shard; server 127.0.0.1:8080;"
+    write_upstream(good, exit_code=0)
     assert complaint in write_upstream(servers, exit_code=1)
-    assert (tmp_path / "web.conf").read_text() == "upstream web { server 127.0.0.1:8080; }"
+    assert (tmp_path / "web.conf").read_text() == f"upstream web {{ {good} }}"
