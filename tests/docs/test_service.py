@@ -18,6 +18,7 @@ from tests.helpers.folders import new_folder
 from tests.helpers.paths import DOCS
 from txserf import constant
 from txserf._app.service.context import ServiceContext
+from txserf.service import Options
 
 PRODUCTION = (DOCS / "production.rst").read_text()
 CONTAINERS = (DOCS / "containers.rst").read_text()
@@ -57,18 +58,26 @@ class DocumentationTests(SynchronousTestCase):
         context: ServiceContext = twistd.subOptions.context
         return context
 
-    def test_the_config_file_is_accepted(self) -> None:
+    def write_config_file(self) -> str:
         for name in ("haproxy.cfg.j2", "deploy"):
             self.write_file(name, "", 0o755)
 
         folders = "/(etc/txserf|etc/haproxy|usr/local/bin|var/lib/txserf)/"
         text = re.sub(folders, f"{self.folder}/", service_configuration())
-        options = self.parse(["txserf", "--config", self.write_file("txserf.toml", text)])
+        return self.write_file("txserf.toml", text)
+
+    def test_the_config_file_is_accepted(self) -> None:
+        options = self.parse(["txserf", "--config", self.write_config_file()])
         self.assertEqual(len(options.config.handler), 2)
         self.assertEqual(options.config.concurrency, 1, "a deploy could overtake another")
 
         (template,) = options.config.template
         self.assertTrue(template.check and template.reload)
+
+    def test_the_config_file_is_also_accepted_in_a_tac_file(self) -> None:
+        options = Options()
+        options.parseOptions(["--config", self.write_config_file()])
+        self.assertEqual(len(options.context.config.handler), 2)
 
     def test_the_systemd_unit_starts_and_reloads_the_service(self) -> None:
         unit = configparser.ConfigParser(interpolation=None)
