@@ -279,7 +279,8 @@ class Serf:
 
         The block begins when they receive the agent's events, and its end waits for them.
         ``router.serf`` also blocks. A function that exceeds its timeout continues, because
-        Python cannot stop a thread, but its result is ignored.
+        Python cannot stop a thread, but its result is ignored. If the program exits before the
+        function ends, its ``finally`` blocks are skipped.
 
         :param options: the other arguments of `Router.bind`, such as ``concurrency=4``.
         :raises InvalidRequest: for an invalid option, and if a handler is a coroutine function.
