@@ -229,7 +229,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         :returns: a Deferred of the `SerfProtocol`, which you can cancel. It fails with
             `ConnectError`, `AuthenticationError` or `Disconnected` if the factory gives up or has
             given up. It keeps waiting if a subclass neither retries nor calls `stopTrying`, or if
-            the protocol of an endpoint has no ``factory``.
+            the protocol of ``endpoint.connect()`` has no ``factory``.
         """
         limit = math.inf if timeout is None else check_seconds(timeout, "timeout")
         if self.open_connection is not None:
