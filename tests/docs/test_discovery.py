@@ -12,8 +12,8 @@ from twisted.protocols.amp import AMP, Command
 from twisted.python.failure import Failure
 
 import txserf
-from tests.cluster.discovery.endpoint_case import EndpointCase
 from tests.helpers.code_blocks import documented_program
+from tests.helpers.endpoint_case import EndpointCase
 
 PROGRAM = documented_program("docs/discovery.rst", "ClientService")
 

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import clientFromString
 from twisted.internet.testing import MemoryReactorClock
 
-from tests.cluster.discovery.endpoint_case import FACTORY, EndpointCase
+from tests.helpers.endpoint_case import FACTORY, EndpointCase
 from tests.helpers.loop_cases import case
 from txserf._cluster.discovery import client_string
 from txserf._cluster.discovery.client_string import close_shared_views, endpoint_from_string

@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IProtocol, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
 from zope.interface.verify import verifyObject
 
-from tests.cluster.discovery.endpoint_case import FACTORY, EndpointCase
+from tests.helpers.endpoint_case import FACTORY, EndpointCase
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from tests.helpers.view_case import EVENT_DELAY

@@ -17,7 +17,7 @@ from twisted.web.iweb import IAgent, IResponse
 from zope.interface import alsoProvides
 from zope.interface.verify import verifyObject
 
-from tests.cluster.discovery.endpoint_case import EndpointCase
+from tests.helpers.endpoint_case import EndpointCase
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from txserf._cluster.discovery.http_agent import ServiceAgent
