@@ -218,7 +218,7 @@ class ProgramTests(MistakeCase):
         for _ in range(8193):
             stream._deliver(UserEvent("deploy"))
         (message,) = (text for text in log.texts if "items are waiting" in text)
-        self.assert_documented("Your program opened a stream, but does not read it.", message)
+        self.assert_documented("Your program reads a stream too slowly, or not at all.", message)
 
     def test_python_regex_syntax_in_a_filter_is_refused(self) -> None:
         message = self.failure_message(self.make_serf().members(name="web(?=-1)"), RpcError)
