@@ -81,6 +81,11 @@ class ConsoleTests(SynchronousTestCase):
             with mock.patch.object(Console, "size", os.terminal_size((width, 4))):
                 self.assertEqual(console.format_table(rows, truncate=True), [expected, "n2"])
 
+    def test_a_heading_without_room_leaves_no_padding_that_would_wrap(self) -> None:
+        with mock.patch.object(Console, "size", os.terminal_size((9, 4))):
+            heading, _ = self.console.format_table([["database", "a=b"]], "NT", truncate=True)
+        self.assertEqual(heading, self.console.styled("N", "heading"))
+
     def test_a_screen_leaves_the_last_line_free(self) -> None:
         with mock.patch.object(Console, "size", os.terminal_size((80, 4))):
             overflows = self.plain.format_screen(["1", "2", "3", "4"])
@@ -107,6 +112,7 @@ class ConsoleTests(SynchronousTestCase):
         names = {
             "ที่": 1,
             "नमस्ते": 4,
+            "दिल": 3,  # with a spacing mark
             "配置": 4,
             "e\u0301": 1,
             "\u1112\u1161\u11ab": 2,  # a Korean syllable in three parts
