@@ -120,6 +120,14 @@ class SignalTests(ReloadCase):
         os.kill(os.getpid(), signal.SIGHUP)
         self.assert_logged("because the terminal was closed")
         self.assertEqual(self.sigterms, [signal.SIGTERM])
+        self.assertEqual(len(self.logged("reloaded: ")), 1)
+
+    def test_a_closed_terminal_is_noticed_although_the_reactor_is_blocked(self) -> None:
+        self.start_on_terminal()
+        self.patch(self.reactor, "callFromThread", lambda *_: None)
+        self.terminals.clear()
+        os.kill(os.getpid(), signal.SIGHUP)
+        self.assertEqual(self.sigterms, [signal.SIGTERM])
 
     def test_a_terminal_that_closes_after_its_sighups_terminates_the_service_once(self) -> None:
         self.start_on_terminal()

@@ -171,8 +171,10 @@ class TerminalTests(OptionsCase):
         log = Logger(observer=observer, namespace="x")
         log.info("all is well")
         log.warn("look out")
+        log.error("too late")
         self.assertNotIn("all is well", self.read_stderr())
         self.assertIn("look out", self.read_stderr())
+        self.assertIn("too late", self.read_stderr())
 
     def test_a_simulation_with_work_to_do_shows_the_whole_log(self) -> None:
         self.write_file("import txserf; router = txserf.Router()", "terminal_app.py")

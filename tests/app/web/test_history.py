@@ -370,9 +370,10 @@ class EventsTests(EventCase):
         self.send("deploy", b"v1")
         client = self.start_request("/events?type=user:deploy")
         client.disconnect()
-        self.send("deploy", b"v2")
-
         first_id = client.response.body.split()[-1]
+        self.assertEqual(self.subscribe(Last_Event_ID=first_id).events, [], "nothing was missed")
+
+        self.send("deploy", b"v2")
         resumed = self.start_request("/events?type=user:deploy", Last_Event_ID=first_id)
         self.assertEqual([data["payload"] for _, data in resumed.events], ["v2"])
         self.assertEqual(resumed.response.body.count("id: "), 1, "no id may precede the replay")
