@@ -67,7 +67,7 @@ class WebServer:
     async def subscribe(self, path: str = "/events") -> SSEReader:
         endpoint = TCP4ClientEndpoint(reactor, "127.0.0.1", self.port)
         reader: SSEReader = await connectProtocol(endpoint, SSEReader(path))
-        opening = re.compile(r":\n\n\r\n\w+\r\nid: \d+\n\n\r\n\Z")  # in two chunks
+        opening = re.compile(r":\n\n(\r\n\w+\r\n)?id: \d+\n\n\r\n\Z")  # in one chunk or two
         await reader.until(lambda: opening.search(reader.text) is not None)
         return reader
 
