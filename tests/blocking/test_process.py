@@ -122,12 +122,10 @@ def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(
 
 def test_reading_stale_starts_the_view_again_in_a_child(run_program: ProgramRunner) -> None:
     output = run_program("""
-        import time
+        from tests.helpers.agents import holds_in_time
         view.when_ready()
         if os.fork() == 0:
-            signal.alarm(int(HANG_TIMEOUT))
-            while view.stale:
-                time.sleep(0.01)
+            assert holds_in_time(lambda: not view.stale)
             print("live")
             sys.exit()
         os.wait()
