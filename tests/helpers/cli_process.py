@@ -122,6 +122,22 @@ def in_terminal(*argv: str, **environ: str) -> Iterator[TerminalProcess]:
 
 
 @contextlib.contextmanager
+def logged_out(*argv: str) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a command like a background job after a logout: its terminal closes without a SIGHUP."""
+    master, slave = pty.openpty()
+    process = subprocess.Popen(
+        [*PROGRAM, *argv], stdin=slave, stdout=slave, stderr=slave, start_new_session=True
+    )
+    os.close(slave)
+    os.close(master)
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+
+
+@contextlib.contextmanager
 def piped(*argv: str) -> Iterator[subprocess.Popen[str]]:
     """Run a command whose output is a pipe, and kill it at the end if it still runs."""
     process = subprocess.Popen(

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import io
+
 from twisted.internet.defer import CancelledError
+from twisted.logger import globalLogPublisher
 
 from tests.app.cli.cli_case import CliCase
 from tests.helpers.folders import new_folder
 from tests.helpers.loop_cases import case
+from txserf._app.cli.output import StderrLog
 
 
 class TemplateTests(CliCase):
@@ -41,6 +45,23 @@ class TemplateTests(CliCase):
         self.cluster.add("web1")
         self.advance(5)
         self.assertIn("web1", self.destination.read_text())
+        self.failureResultOf(command.cancel(), CancelledError)
+
+    def test_watch_logs_its_writes_and_the_end_of_an_outage(self) -> None:
+        errors = io.StringIO()
+        log = StderrLog(self.clock, errors.write)
+        globalLogPublisher.addObserver(log)
+        self.addCleanup(globalLogPublisher.removeObserver, log)
+        self.hosts = self.hosts[:1]
+        command = self.start(*self.argv("--watch"), log=log)
+        self.advance(2)
+        self.assertIn(f"txserf: {self.destination} was written", errors.getvalue())
+
+        self.cluster.fail("n1")
+        self.advance(3)
+        self.cluster.recover("n1")
+        self.advance(3)
+        self.assertRegex(errors.getvalue(), "(?s)cannot connect to .*txserf: connected to ")
         self.failureResultOf(command.cancel(), CancelledError)
 
     def test_watch_ends_if_the_rpc_key_is_refused(self) -> None:
