@@ -5,6 +5,8 @@ from __future__ import annotations
 from tests.app.cli.cli_case import CliCase
 from tests.helpers.loop_cases import case
 
+N2_IS_ALIVE = "n2 is alive, and keeps receiving events until you run 'txserf leave' there"
+
 
 class AgentTests(CliCase):
     def setUp(self) -> None:
@@ -68,15 +70,20 @@ class AgentTests(CliCase):
         self.advance(3)
         for node, message in (
             ("web1", "there is no member 'web1' (did you mean web-1?)"),
-            ("n2", "n2 is alive; add --yes to force it to leave anyway"),
+            ("n2", f"{N2_IS_ALIVE}; add --yes to send this anyway"),
         ):
             with case(node):
                 command = self.start("force-leave", node)
                 self.assertEqual(command.exit_code(within=0.2), 1)
                 self.assertEqual(command.errors, f"txserf: {message}\n")
         self.assertEqual(len(self.run_command("members", "alive").lines), 4)
-        command = self.run_command("force-leave", "n2", "--yes")
-        self.assertEqual(command.lines, ["asked to leave: n2"])
+
+    def test_force_leave_says_how_to_remove_a_live_member(self) -> None:
+        for options, result in (([], "asked to leave: n2"), (["--prune"], "removed: n2")):
+            with case(options):
+                command = self.start("force-leave", "n2", "--yes", *options)
+                self.assertEqual((command.exit_code(within=3), command.lines), (0, [result]))
+                self.assertEqual(command.errors, f"txserf: {N2_IS_ALIVE}\n")
 
 
 class TagsTests(CliCase):

@@ -71,7 +71,11 @@ class MembersTests(CliCase):
         for words, reason in (
             (["role=we"], "role=we (role is: web)"),
             (["rol=web"], "rol=web (no tag 'rol' (did you mean role?))"),
-            (["failed"], "failed (status is: alive)"),
+            (
+                ["status=left"],
+                "status=left (no tag 'status'; to select by status, leave out 'status=')",
+            ),
+            (["name=n1"], "name=n1 (no tag 'name'; to select by name, leave out 'name=')"),
             (["web"], "web (names are: n1, n2, n3, web1)"),
         ):
             with case(words):
@@ -79,6 +83,33 @@ class MembersTests(CliCase):
                 self.assertEqual(command.exit_code(within=0.2), 0)
                 self.assertEqual(command.output, "")
                 self.assertEqual(command.errors, f"txserf: no member matches {reason}\n")
+
+    def test_only_a_table_gets_a_hint_if_nobody_is_down(self) -> None:
+        command = self.start("members", "failed", "-o", "table")
+        self.assertEqual(command.exit_code(within=0.2), 0)
+        self.assertEqual(command.errors, "txserf: no member matches failed (status is: alive)\n")
+
+        for line in ("failed", "failed left role=web", "n1 failed -o json", "status!=alive"):
+            with case(line):
+                command = self.start("members", *line.split())
+                self.assertEqual((command.exit_code(within=0.2), command.errors), (0, ""))
+
+    def test_a_script_gets_a_hint_for_a_typo_or_if_nobody_is_alive(self) -> None:
+        self.cluster.leave("web1")
+        self.advance(10)
+        for line in (
+            "faild",
+            "failed role=wbe",
+            "failed n1 m2",
+            "failed n1 role=web",
+            "alive role=web",
+            "alive failed role=web",
+            "role=web -o ansible",
+        ):
+            with case(line):
+                command = self.start("members", *line.split())
+                self.assertEqual(command.exit_code(within=0.2), 0)
+                self.assertIn("no member matches", command.errors)
 
     def test_a_value_that_does_not_match_itself_is_shown_escaped(self) -> None:
         self.cluster.add("db(1)", {"ver": "1.2+b3"})
@@ -92,8 +123,9 @@ class MembersTests(CliCase):
                 self.assertEqual(command.exit_code(within=0.2), 0)
                 self.assertIn(advice, command.errors)
 
-        command = self.start("members", "n1", "failed")
+        command = self.start("members", "n1", "failed", "-o", "table")
         self.assertEqual(command.exit_code(within=0.2), 0)
+        self.assertIn("no member matches", command.errors)
         self.assertNotIn("pattern", command.errors)
 
     def test_long_tags_are_truncated_on_a_terminal(self) -> None:
@@ -227,6 +259,15 @@ class RoundTripTests(CliCase):
         command = self.run_command("nearest", "--from", "n3", "-n", "1", "-o", "json")
         self.assertEqual(command.json, result[:1])
         self.assertEqual(self.run_command("nearest", "--within", "0", "-o", "names").lines, [])
+
+    def test_nearest_with_a_count_fails_if_it_shows_no_member(self) -> None:
+        self.cluster.add("two words", {"role": "web"})
+        self.advance(30)
+        for line in ("role=db", "n2 --within 0", "n2 --from n2", "role=web -o names"):
+            with case(line):
+                command = self.start("nearest", "-n", "1", *line.split())
+                self.assertEqual((command.exit_code(within=0.2), command.output), (3, ""))
+        self.assertEqual(self.run_command("nearest", "n2", "-n", "5", "-o", "names").lines, ["n2"])
 
     def test_rtt_defaults_to_the_local_node(self) -> None:
         explicit = self.run_command("rtt", "n2", "n1", "-o", "json").json

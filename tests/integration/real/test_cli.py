@@ -11,6 +11,8 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 from urllib.request import urlopen
@@ -25,7 +27,15 @@ from tests.helpers.agents import (
     holds_in_time,
     new_encrypt_key,
 )
-from tests.helpers.cli_process import TXSERF, has_output, in_terminal, piped, txserf
+from tests.helpers.cli_process import (
+    PROGRAM,
+    TXSERF,
+    has_output,
+    in_terminal,
+    logged_out,
+    piped,
+    txserf,
+)
 from tests.helpers.program import environment
 from tests.helpers.user_settings import python_path
 
@@ -76,15 +86,61 @@ def test_an_operator_finds_and_removes_a_silent_web_server() -> None:
         assert txserf("leave", "-a", far.rpc).stdout == "n2 has left\n"
 
 
-def test_a_closed_terminal_withdraws_advertised_tags(
-    agent: Agent, request: pytest.FixtureRequest
-) -> None:
+# -- commands in the background
+
+
+@pytest.fixture
+def default_sighup() -> Iterator[None]:
     previous = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
-    request.addfinalizer(lambda: signal.signal(signal.SIGHUP, previous))
+    yield
+    signal.signal(signal.SIGHUP, previous)
+
+
+def test_a_closed_terminal_withdraws_advertised_tags(agent: Agent, default_sighup: None) -> None:
     with piped("advertise", "http=80", "-a", agent.rpc) as process:
         assert holds_in_time(lambda: "http=80" in agent.serf("members"))
         process.send_signal(signal.SIGHUP)
         assert process.wait() == 128 + signal.SIGHUP
+    assert "http=80" not in agent.serf("members")
+
+
+def test_advertise_outlives_a_logout(agent: Agent) -> None:
+    def is_advertised() -> bool:
+        assert process.poll() is None
+        return "http=80" in agent.serf("members")
+
+    with logged_out("advertise", "http=80", "--interval=0.2", "-a", agent.rpc) as process:
+        for _ in range(3):  # every restart causes a line of output
+            agent.restart()
+            assert holds_in_time(is_advertised)
+
+
+def test_template_watch_outlives_a_logout_but_not_a_sighup(
+    agent: Agent, tmp_path: Path, default_sighup: None
+) -> None:
+    source, file = tmp_path / "version.j2", tmp_path / "version"
+    source.write_text("{{ agent.tags.get('version') }}")
+
+    def is_written(version: str) -> bool:
+        assert process.poll() is None
+        return file.exists() and file.read_text() == version
+
+    with logged_out("template", str(source), str(file), "--watch", "-a", agent.rpc) as process:
+        for version in "123":  # every write causes a line in the log
+            agent.serf("tags", f"-set=version={version}")
+            assert holds_in_time(partial(is_written, version))
+        process.send_signal(signal.SIGHUP)
+        assert process.wait(HANG_TIMEOUT) == 128 + signal.SIGHUP
+
+
+@pytest.mark.linux  # Only Linux has /dev/full.
+@pytest.mark.parametrize(("redirection", "exit_code"), [("| true", 141), (">/dev/full", 1)])
+def test_advertise_ends_at_a_closed_pipe_or_a_full_disk(
+    agent: Agent, redirection: str, exit_code: int
+) -> None:
+    shell = ["bash", "-o", "pipefail", "-c", f'"$@" {redirection}', "bash"]
+    command = [*shell, *PROGRAM, "advertise", "http=80", "-a", agent.rpc]
+    assert subprocess.run(command, timeout=HANG_TIMEOUT).returncode == exit_code
     assert "http=80" not in agent.serf("members")
 
 
@@ -95,6 +151,15 @@ def test_the_second_agent_of_the_environment_is_a_fallback(shared_cluster: list[
     result = txserf("members", environ={"SERF_RPC_ADDR": f"127.0.0.1:1,{shared_cluster[1].rpc}"})
     assert [line.split()[0] for line in result.stdout.splitlines()] == ["n1", "n2"]
     assert result.stderr == ""
+
+
+def test_a_first_agent_that_has_not_joined_is_left(
+    agent: Agent, shared_cluster: list[Agent]
+) -> None:
+    second = shared_cluster[1]
+    result = txserf("members", "-o", "names", "-a", f"{agent.rpc},{second.rpc}")
+    assert result.stdout == "n1\nn2\n"
+    assert f"using {second.rpc}, because {agent.rpc} reaches no other member" in result.stderr
 
 
 def test_the_key_comes_from_the_url_or_a_file(auth_agent: Agent, tmp_path: Path) -> None:
@@ -451,3 +516,9 @@ def test_the_demo_tells_its_story_and_serves_the_page() -> None:
     assert process.returncode == 0, log
     assert "#info" not in log
     assert "Version 2.4.1 is deployed" in output.splitlines()[3]
+
+
+def test_the_demo_logs_its_handlers_but_not_the_connections_of_its_simulation() -> None:
+    with in_terminal("demo", "--handler", "user:deploy=echo $((6 * 7))nd deploy") as terminal:
+        output = terminal.read_until("42nd deploy")
+    assert "connected to" not in output

@@ -1,0 +1,155 @@
+"""With several agents, commands do not stay with a first agent that reaches no other member."""
+
+from __future__ import annotations
+
+from tests.app.cli.cli_case import CliCase
+from tests.helpers.loop_cases import case
+from txserf._core.serf.serf import Serf
+
+CHOOSING_COMMANDS = [
+    "members",
+    "show n2",
+    "nearest",
+    "query load --expect 0 --timeout 1",
+    "event deploy",
+    "force-leave n2 --yes",
+    "reachability",
+]
+
+
+class LoneAgentCase(CliCase):
+    """Five nodes, whose handlers answer ``load``. The commands list ``web.1``, and then ``n1``."""
+
+    def start_cluster(self, *, join: bool) -> None:
+        self.cluster.add("n4")
+        self.first = self.cluster.add("web.1", join=join)
+        self.second = self.cluster.agents["n1"]
+        self.hosts = [self.first.endpoint(), self.second.endpoint()]
+        for agent in self.cluster.agents.values():
+            agent.handle_query("load", lambda _: b"0.31")
+        self.advance(30)
+
+    def assert_uses_the_cluster(self) -> None:
+        command = self.start("query", "load", "n.", "--batch", "1", "-o", "names")
+        self.assertEqual(command.exit_code(within=3), 0, command.errors)
+        self.assertEqual(command.lines, ["n1", "n2", "n3", "n4"])
+        self.assertRegex(command.errors, "^txserf: using .*n1.*, because .*web.1.* reaches no")
+
+
+class NotJoinedTests(LoneAgentCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.start_cluster(join=False)
+
+    def test_a_rollout_reaches_the_cluster_of_the_second_agent(self) -> None:
+        self.assert_uses_the_cluster()
+
+    def test_every_command_that_selects_or_reaches_members_switches_and_says_so(self) -> None:
+        for line in CHOOSING_COMMANDS:
+            with case(line):
+                command = self.start(*line.split())
+                self.assertEqual(command.exit_code(within=5), 0, command.errors)
+                self.assertTrue(command.errors.startswith("txserf: using "), command.errors)
+                self.assertNotIn("web.1", command.output)
+
+    def test_the_other_commands_stay(self) -> None:
+        for line in ("show", "info", "tags", "rtt web.1"):
+            with case(line):
+                self.assertIn("web.1", self.run_command(*line.split()).output)
+
+        events = self.start("events", "user", "-n", "1")
+        self.advance(5)
+        self.hosts = self.hosts[:1]
+        self.run_command("event", "deploy")
+        self.assertEqual((events.exit_code(within=1), events.errors), (0, ""))
+
+    def test_a_command_stays_if_it_names_only_the_node_of_the_first_agent(self) -> None:
+        for line in ("members web.1", r"members web\.1", "show web.1", "query load web.1"):
+            with case(line):
+                self.assertIn("web.1", self.run_command(*line.split(), within=1).output)
+
+        command = self.start("force-leave", "web.1")
+        self.assertEqual(command.exit_code(within=1), 1)
+        self.assertTrue(command.errors.startswith("txserf: web.1 is alive"), command.errors)
+
+    def test_a_command_switches_if_it_also_names_another_node(self) -> None:
+        command = self.start("members", "web.1", "n2", "-o", "names")
+        self.assertEqual((command.exit_code(within=1), command.lines), (0, ["n2"]))
+
+    def test_another_lone_agent_in_the_list_is_skipped(self) -> None:
+        other = self.cluster.add("web.2", join=False)
+        self.hosts = [self.first.endpoint(), other.endpoint(), self.second.endpoint()]
+        self.assert_uses_the_cluster()
+
+    def test_a_slow_second_agent_does_not_lead_back_to_the_first(self) -> None:
+        self.second.latency = 0.4  # more than its share of --timeout in a quick round
+        command = self.start("members", "-o", "names", "--timeout", "1")
+        self.assertEqual(command.exit_code(within=5), 0, command.errors)
+        self.assertEqual(command.lines, ["n1", "n2", "n3", "n4"])
+
+    def test_without_a_better_agent_a_command_warns_and_continues(self) -> None:
+        self.second.pause()
+        for options in ([], ["--timeout", "0.2"]):
+            with case(options):
+                command = self.start("members", "-o", "names", *options)
+                self.assertEqual((command.exit_code(within=3), command.lines), (0, ["web.1"]))
+                self.assertRegex(command.errors, "^txserf: .*web.1.* reaches no other member.*\n$")
+
+
+class CutOffTests(LoneAgentCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.start_cluster(join=True)
+
+    def advance_until_first_lists(self, count: int, status: str) -> None:
+        serf = Serf(self.hosts[:1], reactor=self.clock)
+        self.addCleanup(serf.close)
+        for _ in range(100):
+            members = serf.members(status=status)
+            self.advance(1)
+            if len(self.successResultOf(members)) == count:
+                return
+        self.fail(f"the first agent never lists {count} members as {status}")
+
+    def test_a_rollout_leaves_an_agent_that_has_failed_some_or_all_of_its_peers(self) -> None:
+        self.cluster.partition(["web.1"])
+        for count in (1, 4):
+            with case(count):
+                self.advance_until_first_lists(count, "failed")
+                self.assert_uses_the_cluster()
+
+    def test_force_leave_refuses_a_live_member_that_the_first_agent_has_failed(self) -> None:
+        self.cluster.partition(["web.1"])
+        self.advance_until_first_lists(4, "failed")
+        command = self.start("force-leave", "n2")
+        self.assertEqual(command.exit_code(within=1), 1)
+        self.assertIn("n2 is alive", command.errors)
+
+    def test_an_agent_with_a_high_health_score_stays_if_a_peer_answers(self) -> None:
+        self.cluster.partition(["web.1", "n4"])
+        self.advance_until_first_lists(1, "failed")
+        self.assertIn("web.1", self.run_command("members", "alive", within=2).output)
+
+
+class CostTests(CliCase):
+    def test_a_healthy_first_agent_costs_one_call_and_a_single_agent_none(self) -> None:
+        calls: list[str] = []
+        for name in ("stats", "members", "query"):
+            self.record_calls(name, calls)
+
+        self.run_command("members")
+        self.assertEqual(calls, ["stats", "members"])
+
+        calls.clear()
+        self.hosts = [self.cluster.add("web1", join=False).endpoint()]
+        self.run_command("members")
+        self.assertEqual(calls, ["members"])
+
+    def record_calls(self, name: str, calls: list[str]) -> None:
+        original = getattr(Serf, name)
+
+        def record(*args: object, **kwargs: object) -> object:
+            calls.append(name)
+            return original(*args, **kwargs)
+
+        self.patch(Serf, name, record)
