@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
+from twisted.internet.task import deferLater
+
 from tests.app.cli.cli_case import CliCase
+from tests.helpers.fakes import Endpoint
 from tests.helpers.loop_cases import case
 from txserf._core.serf.serf import Serf
 
@@ -82,7 +87,10 @@ class NotJoinedTests(LoneAgentCase):
         self.assert_uses_the_cluster()
 
     def test_a_slow_second_agent_does_not_lead_back_to_the_first(self) -> None:
-        self.second.latency = 0.4  # more than its share of --timeout in a quick round
+        # 0.9 s fit into --timeout, but not into the share of it that a failover gives a host.
+        slow = self.second.endpoint()
+        self.patch(slow, "connect", partial(deferLater, self.clock, 0.9, slow.connect))
+        self.hosts = [self.first.endpoint(), slow, Endpoint()]  # the last one is silent
         command = self.start("members", "-o", "names", "--timeout", "1")
         self.assertEqual(command.exit_code(within=5), 0, command.errors)
         self.assertEqual(command.lines, ["n1", "n2", "n3", "n4"])

@@ -134,14 +134,15 @@ def test_template_watch_outlives_a_logout_but_not_a_sighup(
 
 
 @pytest.mark.linux  # Only Linux has /dev/full.
-@pytest.mark.parametrize(("redirection", "exit_code"), [("| true", 141), (">/dev/full", 1)])
-def test_advertise_ends_at_a_closed_pipe_or_a_full_disk(
-    agent: Agent, redirection: str, exit_code: int
-) -> None:
-    shell = ["bash", "-o", "pipefail", "-c", f'"$@" {redirection}', "bash"]
-    command = [*shell, *PROGRAM, "advertise", "http=80", "-a", agent.rpc]
-    assert subprocess.run(command, timeout=HANG_TIMEOUT).returncode == exit_code
-    assert "http=80" not in agent.serf("members")
+def test_advertise_ends_at_a_closed_pipe_or_a_full_disk(agent: Agent) -> None:
+    command = [*PROGRAM, "advertise", "http=80", "-a", agent.rpc]
+    read_end, write_end = os.pipe()
+    os.close(read_end)
+    for target, exit_code in ((write_end, 128 + signal.SIGPIPE), ("/dev/full", 1)):
+        with open(target, "w") as output:
+            result = subprocess.run(command, stdout=output, timeout=HANG_TIMEOUT)
+        assert result.returncode == exit_code, target
+        assert "http=80" not in agent.serf("members"), target
 
 
 # -- hosts and keys
