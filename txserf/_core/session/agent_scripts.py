@@ -53,7 +53,7 @@ _log = Logger(namespace="txserf.connection")
 OVERLAP_WARNING = (
     "the agent at {host} has its own -event-handler script for {events}, and Serf can crash "
     "(panic) if a stream of these events ends while the script runs; "
-    "move the script to 'txserf run --handler', or follow only other events"
+    "move the script to 'txserf run --handler' and restart the agent, or follow only other events"
 )
 
 # Seconds that a stream stays open after our own event or query. On a busy machine, 13 of 36,000
