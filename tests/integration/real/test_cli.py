@@ -133,6 +133,15 @@ def test_template_watch_outlives_a_logout_but_not_a_sighup(
         assert process.wait(HANG_TIMEOUT) == 128 + signal.SIGHUP
 
 
+def test_a_rollout_outlives_a_logout(tmp_path: Path) -> None:
+    script = f"query:deploy=touch {tmp_path}/$SERF_SELF_NAME; echo done"
+    with cluster(2, event_handlers=[script]) as (agent, _):
+        options = ["--batch=1", f"--timeout={HANG_TIMEOUT}", "-a", agent.rpc]
+        with logged_out("query", "deploy", *options) as process:
+            assert process.wait(HANG_TIMEOUT) == 0
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["n1", "n2"]
+
+
 @pytest.mark.linux  # Only Linux has /dev/full.
 def test_advertise_ends_at_a_closed_pipe_or_a_full_disk(agent: Agent) -> None:
     command = [*PROGRAM, "advertise", "http=80", "-a", agent.rpc]
