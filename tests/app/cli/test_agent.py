@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.app.cli.cli_case import CliCase
 from tests.helpers.loop_cases import case
 
-N2_IS_ALIVE = "n2 is alive, and keeps receiving events until you run 'txserf leave' there"
+N2_IS_ALIVE = "n2 is alive, and gets events until you run 'txserf leave' on its machine"
 
 
 class AgentTests(CliCase):
@@ -70,7 +70,7 @@ class AgentTests(CliCase):
         self.advance(3)
         for node, message in (
             ("web1", "there is no member 'web1' (did you mean web-1?)"),
-            ("n2", f"{N2_IS_ALIVE}; add --yes to send this anyway"),
+            ("n2", f"{N2_IS_ALIVE}; add --yes to run force-leave anyway"),
         ):
             with case(node):
                 command = self.start("force-leave", node)
