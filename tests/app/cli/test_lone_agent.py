@@ -109,33 +109,33 @@ class CutOffTests(LoneAgentCase):
         super().setUp()
         self.start_cluster(join=True)
 
-    def advance_until_first_lists(self, count: int, status: str) -> None:
+    def advance_until_first_has_failed(self, count: int) -> None:
         serf = Serf(self.hosts[:1], reactor=self.clock)
         self.addCleanup(serf.close)
         for _ in range(100):
-            members = serf.members(status=status)
+            members = serf.members(status="failed")
             self.advance(1)
             if len(self.successResultOf(members)) == count:
                 return
-        self.fail(f"the first agent never lists {count} members as {status}")
+        self.fail(f"the first agent never lists {count} members as failed")
 
     def test_a_rollout_leaves_an_agent_that_has_failed_some_or_all_of_its_peers(self) -> None:
         self.cluster.partition(["web.1"])
         for count in (1, 4):
             with case(count):
-                self.advance_until_first_lists(count, "failed")
+                self.advance_until_first_has_failed(count)
                 self.assert_uses_the_cluster()
 
     def test_force_leave_refuses_a_live_member_that_the_first_agent_has_failed(self) -> None:
         self.cluster.partition(["web.1"])
-        self.advance_until_first_lists(4, "failed")
+        self.advance_until_first_has_failed(4)
         command = self.start("force-leave", "n2")
         self.assertEqual(command.exit_code(within=1), 1)
         self.assertIn("n2 is alive", command.errors)
 
     def test_an_agent_with_a_high_health_score_stays_if_a_peer_answers(self) -> None:
         self.cluster.partition(["web.1", "n4"])
-        self.advance_until_first_lists(1, "failed")
+        self.advance_until_first_has_failed(1)
         self.assertIn("web.1", self.run_command("members", "alive", within=2).output)
 
 
