@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import math
+from unittest import mock
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from tests.helpers.router_case import RouterCase
 from txserf import Disconnected, QueryEvent, QueryResult, Router, UserEvent
+from txserf._cluster.handlers.deduplication import Deduplicator
 from txserf._cluster.handlers.router import routes_of
 from txserf._cluster.handlers.service import replace_routes
+from txserf._cluster.handlers.task import HandlerTask
 
 
 class QueueTests(RouterCase):
@@ -54,6 +57,15 @@ class QueueTests(RouterCase):
         first.callback(None)
         self.assertEqual([event.ltime for event in self.received], list(range(1, 3001)))
         self.assertEqual(service.in_progress, 0)
+
+    def test_an_unexpected_exception_does_not_block_the_next_event(self) -> None:
+        self.router.user_event()(self.received.append)
+        self.bind()
+        with mock.patch.object(Deduplicator, "mark_finished", side_effect=MemoryError):
+            self.send("a")
+        self.send("b")
+        self.assertEqual(self.received_names(), ["a", "b"])
+        self.assertEqual(len(self.flushLoggedErrors(MemoryError)), 1)
 
     def test_a_full_queue_drops_the_oldest_and_logs_once(self) -> None:
         pending = self.add_slow_handler()
@@ -129,6 +141,14 @@ class QueryTests(RouterCase):
 
         self.send("check")
         self.assertEqual([result.responses for result in results], [{"n1": b"v2"}])
+
+    def test_an_unexpected_exception_does_not_block_the_next_query(self) -> None:
+        self.router.query()(lambda query: "ok")
+        self.bind()
+        with mock.patch.object(HandlerTask, "run", side_effect=MemoryError):
+            self.query("a")
+        self.assertEqual(self.query("a").responses, {"n1": b"ok"})
+        self.assertEqual(len(self.flushLoggedErrors(MemoryError)), 1)
 
     def test_a_query_waits_for_queries_of_the_same_handler_only(self) -> None:
         pending: list[Deferred[str]] = []

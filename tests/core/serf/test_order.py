@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+from unittest import mock
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 
-from tests.helpers.fakes import KEYS, FakeAgent
+from tests.helpers.fakes import KEYS, FakeAgent, reply
+from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf import Serf, blocking
+from txserf._core.rpc import codec
 from txserf._core.rpc.tags import TAGS_TOO_LARGE
 from txserf.errors import Closed, ConnectionLost, RpcError
 
@@ -170,6 +176,30 @@ class OrderTests(SerfCase):
             agent = self.accept_only_attempt()
             agent.reply(agent.expect_request(command).seq, KEYS)
             agent.finish_closing()
+
+    def test_an_unexpected_exception_fails_one_call_but_does_not_block_its_queue(self) -> None:
+        log = Log(self)
+        calls: dict[str, Callable[[], Deferred[Any]]] = {
+            "tags": partial(self.serf.set_tags, {"a": "1"}),
+            "install-key": partial(self.serf.install_key, "new"),
+        }
+        for command, call in calls.items():
+            with case(command):
+                first = call()
+                agent = self.endpoint.accept()
+                answer = reply(agent.expect_request("handshake").seq)
+                with mock.patch.object(codec, "pack", side_effect=MemoryError):
+                    agent.send(answer)
+                agent.finish_closing()
+                self.agent.reply(self.expect_request("stop").seq)  # the agent is still alive
+                self.assertIn("MemoryError", str(self.failureResultOf(first, ConnectionLost).value))
+                self.assertIn(f"{command} failed: MemoryError", log.texts)
+
+                second = call()
+                agent = self.accept_only_attempt()
+                agent.reply(agent.expect_request(command).seq, None if command == "tags" else KEYS)
+                agent.finish_closing()
+                self.successResultOf(second)
 
     def test_other_slow_commands_use_at_most_eight_connections(self) -> None:
         calls = [self.serf.force_leave(f"n{number}") for number in range(20)]

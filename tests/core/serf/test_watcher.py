@@ -63,6 +63,14 @@ class SharedPollTests(SynchronousTestCase):
         self.requests_within(seconds=1)
         self.assertEqual(self.requests_within(seconds=10), {"members": 2, "stats": 10})
 
+    def test_the_polls_continue_after_an_unexpected_exception(self) -> None:
+        self.serf.advertise({"role": "web"})
+        self.requests_within(seconds=2)
+        with mock.patch.object(self.serf, "stats", side_effect=MemoryError):
+            self.requests_within(seconds=1)
+        self.assertEqual(len(self.flushLoggedErrors(MemoryError)), 1)
+        self.assertEqual(self.requests_within(seconds=3), {"stats": 3})
+
     def test_a_handler_does_not_see_the_context_of_whoever_started_the_polls(self) -> None:
         request = ContextVar("request", default="none")
         token = request.set("first")

@@ -137,6 +137,8 @@ class Dispatcher:
         except CancelledError:
             queue.dropped += 1
             _log.error("time ran out while stopping; dropped {event}", event=describe(event))
+        except Exception:  # such as MemoryError; this event must not block its queue
+            _log.failure("cannot handle {event}", event=describe(event))
         queue.in_progress -= 1
         self._process_queue(queue)
 
@@ -212,7 +214,11 @@ class Dispatcher:
 
     async def _run_handler(self, task: HandlerTask) -> Result:
         self._tasks[task] = None
-        result = await task.run(self.timeout)
+        try:
+            result = await task.run(self.timeout)
+        except Exception:  # not the handler's own, which `run` logs; a query must free its slot
+            _log.failure("cannot handle {event}", event=describe(task.event))
+            result = Result(Outcome.FAILED, duration=0.0, status=None)
         del self._tasks[task]
         label = task.handler.label
         notify(self.observer.ended, task.event.type, label, result.outcome, result.duration)

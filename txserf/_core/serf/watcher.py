@@ -132,9 +132,7 @@ class MemberWatcher:
         self._stop_listening: Callable[[], None] = lambda: None
         self._snapshot: Snapshot | None = None
         self._first_snapshot_at = 0.0  # of the last snapshot's connection
-        self._counts: dict[
-            str, str
-        ] = {}  # from the list, because the snapshot's stats may be newer
+        self._counts: dict[str, str] = {}  # from the list, because its stats may be newer
         self._oversized = 0  # how many members were left out of the last list
         self._last_early_poll_at = -math.inf
         self._backoff = 0.0  # zero unless the last poll has failed
@@ -186,13 +184,12 @@ class MemberWatcher:
             self._list_is_due = False
 
             # Subscribers run in callbacks, because this loop has the first one's context variables.
-            if reads_list:
-                self._reading = Deferred.fromCoroutine(self._read_snapshot())
-                self._reading.addCallback(self._snapshot_received, started_at)
-            else:
-                self._reading = self._serf.stats()
-                self._reading.addCallback(self._stats_received)
             try:
+                if reads_list:
+                    self._reading = Deferred.fromCoroutine(self._read_snapshot())
+                    self._reading.addCallback(self._snapshot_received, started_at)
+                else:
+                    self._reading = self._serf.stats().addCallback(self._stats_received)
                 await self._reading
                 self._has_logged_failure = False
             except Exception:
