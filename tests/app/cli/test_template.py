@@ -10,6 +10,7 @@ from twisted.logger import globalLogPublisher
 from tests.app.cli.cli_case import CliCase
 from tests.helpers.folders import new_folder
 from tests.helpers.loop_cases import case
+from txserf import ClusterView, Serf
 from txserf._app.cli.output import StderrLog
 
 
@@ -28,6 +29,41 @@ class TemplateTests(CliCase):
         self.run_command(*self.argv("--mode", "0600"))
         self.assertEqual(self.destination.read_text().split(), ["n1", "n2", "n3"])
         self.assertEqual(self.destination.stat().st_mode & 0o777, 0o600)
+
+    def cut_off_n1(self, *, failed: int) -> None:
+        """Cut n1 off from four peers, and wait until it has reported some of them as failed."""
+        self.cluster.add("n4")
+        self.cluster.add("n5")
+        self.cluster.failure_detection = 15.0
+        self.hosts = self.cluster.endpoints()[:1]
+        self.advance(2)
+        self.cluster.partition(["n1"])
+        serf = Serf(self.hosts, reactor=self.clock)
+        self.addCleanup(serf.close)
+        noticed = ClusterView(serf).wait_for(failed, status="failed", timeout=120)
+        while not noticed.called:
+            self.advance(1)
+        self.successResultOf(noticed)
+
+    def test_the_old_file_stays_while_a_cut_off_agent_lists_a_live_peer(self) -> None:
+        self.destination.write_text("old")
+        self.cut_off_n1(failed=1)
+        command = self.start(*self.argv())
+        self.assertEqual(command.exit_code(within=3), 1)
+        reason = "the old file stays, because the agent reaches no other member"
+        self.assertEqual(command.errors, f"txserf: {self.destination}: {reason}\n")
+        self.assertEqual(self.destination.read_text(), "old")
+
+    def test_a_cut_off_agent_writes_a_missing_file(self) -> None:
+        self.cut_off_n1(failed=1)
+        self.assertEqual(self.start(*self.argv()).exit_code(within=3), 0)
+        self.assertIn(len(self.destination.read_text().split()), range(2, 5))
+
+    def test_a_sole_survivor_replaces_the_old_file(self) -> None:
+        self.destination.write_text("old")
+        self.cut_off_n1(failed=4)
+        self.assertEqual(self.start(*self.argv()).exit_code(within=3), 0)
+        self.assertEqual(self.destination.read_text(), "n1\n")
 
     def test_a_dash_prints_the_result(self) -> None:
         self.assertEqual(self.run_command("template", str(self.source), "-").output, "n1\nn2\nn3\n")
