@@ -102,6 +102,15 @@ class ShowEventsTests(CliCase):
         self.assertEqual([json.loads(line)["type"] for line in events.lines], ["gap", "user"])
         self.failureResultOf(events.cancel(), CancelledError)
 
+    def test_a_late_join_is_shown_as_a_gap(self) -> None:
+        self.hosts = [self.cluster.add("late", join=False).endpoint()]
+        events = self.start("events", "user", "-o", "jsonl")
+        self.advance(3)
+        self.run_command("join", self.cluster.agents["n1"].bind)
+        self.advance(3)
+        self.assertEqual([json.loads(line)["reason"] for line in events.lines], ["join"])
+        self.failureResultOf(events.cancel(), CancelledError)
+
     def test_a_gap_does_not_count_as_an_event(self) -> None:
         events = self.start("events", "user", "-n", "1")
         self.advance(0.3)

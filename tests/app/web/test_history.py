@@ -10,7 +10,7 @@ from unittest import mock
 from tests.app.web.web_case import OPENING, TOKEN, ActionCase, MemoryClient
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
-from txserf import Host
+from txserf import Host, Serf
 from txserf._app.web import server, sse
 from txserf._app.web.history import History
 from txserf._core.rpc.model import Answer, Member, MemberEvent, UserEvent
@@ -282,6 +282,61 @@ class PrivateAnswerTests(EventCase):
         self.assertNotIn("hunter2", stream.text)
 
 
+class AgentLossTests(EventCase):
+    """The agent itself misses events, while the site stays connected to it."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.purges = self.start_request("/events?type=user:purge")
+        self.failures = self.start_request("/events?type=member-failed")
+
+    def gaps_of(self, client: MemoryClient) -> list[tuple[str, int]]:
+        gaps = [data for kind, data in client.events if kind == "gap"]
+        return [(gap["reason"], round(gap["seconds"])) for gap in gaps]
+
+    def test_a_late_join_is_a_gap_for_readers_of_user_events(self) -> None:
+        self.serf.factory.hosts = self.serf.hosts[:1]
+        self.nodes.partition(["n1"])
+        self.nodes.restart("n1")
+        self.run_for(12.0)
+        since = self.get("/health").json["since"]
+        self.nodes.heal()
+        self.serf.join([self.nodes.agents["n2"].bind])
+        self.run_for(5.0)
+
+        outage, (reason, seconds) = self.gaps_of(self.purges)
+        self.assertEqual(reason, "join")
+        self.assertApproximates(seconds, 12, 1)
+        self.assertEqual(self.gaps_of(self.failures), [outage])
+        self.assertEqual(self.get("/health").json["since"], since)
+
+    def send_from_n3(self, count: int) -> None:
+        sender = Serf([self.nodes.agents["n3"].endpoint()], reactor=self.clock)
+        for _ in range(count):
+            sender.event("other")
+            self.clock.advance(0.025)
+        sender.close()
+
+    def test_a_partition_with_too_many_events_is_a_gap_for_readers_of_user_events(self) -> None:
+        self.nodes.partition(["n1", "n2"])
+        self.send_from_n3(700)
+        self.nodes.heal()
+        self.run_for(10.0)
+
+        ((reason, seconds),) = self.gaps_of(self.purges)
+        self.assertEqual(reason, "partition")
+        self.assertGreaterEqual(seconds, 700 * 0.025)
+        self.assertEqual(self.gaps_of(self.failures), [])
+
+    def test_a_burst_with_which_readers_catch_up_is_not_another_gap(self) -> None:
+        self.nodes.agents["n1"].drop_connections()
+        self.run_for(2.0)
+        for _ in range(600):
+            self.serf.event("other")
+        self.run_for(5.0)
+        self.assertEqual([reason for reason, _ in self.gaps_of(self.purges)], ["connection"])
+
+
 class EventsTests(EventCase):
     def test_a_record_is_sent_as_json(self) -> None:
         client = self.subscribe()
@@ -321,13 +376,14 @@ class EventsTests(EventCase):
 
     def test_every_subscriber_receives_a_gap(self) -> None:
         clients = [self.subscribe(), self.start_request("/events?type=user:never")]
+        clients.append(self.start_request("/events?type=member-failed"))
         self.nodes.agents["n1"].drop_connections()
         self.run_for(2.0)
         for index, client in enumerate(clients):
             with case(index):
                 ((kind, data),) = client.events
                 self.assertEqual(kind, "gap")
-                self.assertEqual(data["type"], "gap")
+                self.assertEqual((data["type"], data["reason"]), ("gap", "connection"))
 
     def test_subscribers_cause_no_requests_to_the_agent(self) -> None:
         spies = {name: mock.Mock(wraps=getattr(self.serf, name)) for name in ("stream", "members")}

@@ -17,7 +17,7 @@ from tests.app.web.browser import Browser, Page
 from tests.app.web.served_page import TOKEN, PageServer, row_of, running_browser, wait_for_status
 from tests.helpers.in_reactor import in_reactor, wait_for
 from txserf._core.rpc import codec
-from txserf._core.rpc.model import Member, MemberEvent, QueryEvent
+from txserf._core.rpc.model import Gap, Member, MemberEvent, QueryEvent
 from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
 
@@ -446,6 +446,28 @@ async def test_a_restart_of_txserf_hides_no_event_and_invents_no_gap(serve: Serv
     feed = await page.wait_for_text("#feed", "deploy v3")
     assert "deploy v2" in feed
     assert "No contact" not in feed
+
+
+@in_reactor
+async def test_only_a_lost_connection_is_drawn_as_a_time_without_contact(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    agent = cluster.add("late", join=False)
+    server = serve(["late"])
+    page = await server.open()
+    await page.wait_for_text("#row-container", "late")
+
+    await server.serf.join([cluster.agents["n1"].bind])
+    await page.wait_for_text("#feed", "The agent joined a cluster")
+    now = server.serf.clock.seconds()
+    server.monitor.history.record_event(Gap(now - 30, now, "partition"))
+    assert "No contact" not in await page.wait_for_text("#feed", "A partition or burst ended")
+    await page.next_frame()
+    assert await page.evaluate("document.querySelectorAll('rect.gap').length") == 0
+
+    agent.drop_connections()
+    await page.wait_for_text("#feed", "No contact for")
+    await page.wait_until("document.querySelectorAll('rect.gap').length === 1")
 
 
 @in_reactor

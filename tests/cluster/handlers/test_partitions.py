@@ -90,6 +90,47 @@ class PartitionTests(RouterCase):
         self.partition_with(600)
         self.assert_resumed(2, 2)
 
+    def test_a_return_counts_for_a_minute_because_the_events_can_arrive_later(self) -> None:
+        self.start_routers()
+        self.partition_with(300)
+        self.advance(35.0)
+        self.send_steadily(300)  # the event clock cannot tell these from late ones
+        self.advance(2.0)
+        self.assert_resumed(1, 1)
+
+    def test_events_more_than_a_minute_after_a_return_do_not_count(self) -> None:
+        self.start_routers()
+        self.partition_with(300)
+        self.advance(55.0)
+        self.send_steadily(600)
+        self.assert_resumed(0, 0)
+
+    def test_a_burst_that_follows_a_partition_does_not_cause_another_call(self) -> None:
+        self.start_routers()
+        self.observers[0].resumed.side_effect = lambda: self.send_burst(self.serf)
+        self.partition_with(600)
+        self.observers[0].resumed.assert_called_once()
+
+    def test_a_return_before_an_outage_does_not_count_for_the_burst_after_it(self) -> None:
+        self.start_routers()
+        self.observers[0].resumed.side_effect = lambda: self.send_burst(self.serf)
+        self.partition_with(3)
+        self.cluster.agents["n1"].drop_connections()
+        self.advance(5.0)
+        self.observers[0].resumed.assert_called_once()
+
+    def test_a_return_during_an_outage_does_not_count_for_the_burst_after_it(self) -> None:
+        self.start_routers(resync=20)  # so that only the reconnect shows the return
+        self.cluster.partition(["n1"])
+        self.advance(21.0)
+        self.cluster.heal()
+        self.advance(5.0)
+        self.cluster.agents["n1"].drop_connections()
+        self.advance(2.0)
+        self.send_burst(self.serf)
+        self.advance(25.0)
+        self.observers[0].resumed.assert_called_once()
+
     def send_burst(self, serf: Serf) -> None:
         for number in range(600):
             serf.event("key", str(number))
@@ -106,6 +147,22 @@ class PartitionTests(RouterCase):
         serf.join([self.cluster.agents["n1"].bind])
         self.advance(5.0)
         observer.resumed.assert_called_once()
+
+    def test_the_events_from_before_a_join_do_not_count_for_a_return(self) -> None:
+        self.send_steadily(600)
+        self.cluster.partition(["n1"])
+        self.router.user_event("deploy")(self.received.append)
+        observer = mock.Mock(Observer)
+        self.bind(observer=observer)
+        self.cluster.restart("n1")
+        self.advance(5.0)
+        self.cluster.heal()
+        self.serf.join([self.cluster.agents["n2"].bind])
+        self.advance(5.0)
+        self.assertEqual(observer.resumed.call_count, 2)  # for the outage and the join
+
+        self.partition_with(3)
+        self.assertEqual(observer.resumed.call_count, 2)
 
     def test_a_burst_that_follows_an_outage_does_not_cause_another_call(self) -> None:
         self.start_routers()

@@ -173,7 +173,7 @@ class EventTests(ModelCase):
                 MemberEvent("failed", (member,)),
                 {"type": "member-failed", "members": [member.as_dict()]},
             ),
-            (Gap(1.0, 2.5), {"type": "gap", "seconds": 1.5}),
+            (Gap(1.0, 2.5), {"type": "gap", "seconds": 1.5, "reason": "connection"}),
         ):
             self.assertEqual(json.loads(msgspec.json.encode(event.as_dict())), fields)
 

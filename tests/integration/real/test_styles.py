@@ -41,7 +41,7 @@ def tls(trusted="agent.pem"):
 
 def show(record):
     if isinstance(record, txserf.Gap):
-        print("gap")
+        print("gap", record.reason)
     elif record.name == "broken":
         raise ValueError("a bug in the callback")
     else:
@@ -174,8 +174,24 @@ async def test_a_stream_continues_after_a_failover(
         await send_and_receive(first, program, "before")
 
         first.kill()
-        await program.wait_for_line("gap")
+        await program.wait_for_line("gap connection")
         await send_and_receive(second, program, "after")
+
+
+@in_reactor
+async def test_a_gap_follows_the_events_that_a_late_join_has_skipped(start: Start) -> None:
+    with cluster(2) as (rebooted, other):
+        rebooted.stop()  # it leaves, so that the other agent does not bring it back
+        other.wait_for_member("n1", "left")
+        rebooted.start()
+        program = start(repr(rebooted.rpc))
+        await wait_until_ready(program)
+
+        other.serf("event", "-coalesce=false", "missed")
+        rebooted.serf("join", other.bind)
+        await program.wait_for_line("gap join")
+        await send_and_receive(other, program, "later")
+    assert program.lines == ["ready on n1", "gap join", "event later"]
 
 
 FORK = """

@@ -171,6 +171,21 @@ async def test_a_dead_agent_causes_bad_health_and_then_a_gap(agent: Agent, serve
     assert state["gaps"] == 1
 
 
+@in_reactor
+async def test_a_late_join_causes_a_gap(agent: Agent, serve: Any, tmp_path: Path) -> None:
+    server = serve(agent.rpc)
+    await server.ready()
+    reader = await server.subscribe("/events?type=user:purge")
+    peer = Agent("peer", tmp_path)
+    try:
+        peer.start()
+        agent.serf("join", peer.bind)
+        await reader.wait_for_text('"reason": "join"')
+    finally:
+        peer.kill()
+    await reader.disconnect()
+
+
 @pytest.mark.slow_or_extra
 @pytest.mark.linux  # other systems lack the address 127.0.0.2
 @pytest.mark.skipif(shutil.which("nginx") is None, reason="no nginx on PATH")

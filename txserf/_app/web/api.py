@@ -224,8 +224,11 @@ class APIResource(Resource):
         if len(filters) > PARAMETERS_LIMIT:
             raise HTTPError(http.BAD_REQUEST, f"type: use at most {PARAMETERS_LIMIT} filters")
 
+        # A late join or a partition loses only user events and queries.
+        only_members = all(element.type.startswith("member-") for element in filters)
+        gaps = EventFilter("gap", "connection" if only_members else None)
         self._broadcaster.check_capacity(request)
-        with self._broadcaster.subscribe(request, [*filters, EventFilter("gap")]) as subscriber:
+        with self._broadcaster.subscribe(request, [*filters, gaps]) as subscriber:
             if request.method == b"GET":
                 self._broadcaster.replay(subscriber)
                 await Deferred()  # until the client disconnects or the site is closed
