@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import succeed
+
 from tests.app.cli.cli_case import CliCase
 from tests.helpers.loop_cases import case
+from txserf import Serf
 
 N2_IS_ALIVE = "n2 is alive, and gets events until you run 'txserf leave' on its machine"
 
@@ -20,18 +23,28 @@ class AgentTests(CliCase):
         command = self.run_command("info", "-o", "table")
         self.assertEqual(command.lines[0].split(), ["SECTION", "NAME", "VALUE"])
 
-    def test_join_reports_how_many_nodes_it_reached(self) -> None:
+    def test_join_reports_how_many_addresses_answered(self) -> None:
         outsider = self.cluster.add("outsider", join=False)
         command = self.start("join", outsider.bind)
         self.assertEqual(command.exit_code(within=3), 0)
-        self.assertEqual(command.lines, ["n1 joined 1 of 1"])
+        self.assertEqual(command.lines, ["n1 has joined; 1 address answered"])
         self.assertIn("outsider", self.run_command("members", "-o", "names").lines)
+
+    def test_join_counts_every_address_of_a_host_name(self) -> None:
+        self.patch(Serf, "join", lambda *_, **__: succeed(3))  # embedded agents have no DNS
+        command = self.run_command("join", "serf.example.org")
+        self.assertEqual(command.lines, ["n1 has joined; 3 addresses answered"])
+
+        command = self.run_command("join", "serf.example.org", "-o", "json")
+        self.assertEqual(
+            command.json, {"node": "n1", "joined": 3, "addresses": ["serf.example.org"]}
+        )
 
     def test_join_fails_only_if_no_address_answers(self) -> None:
         outsider = self.cluster.add("outsider", join=False)
         command = self.start("join", "127.0.0.1:1", outsider.bind)
         self.assertEqual(command.exit_code(within=3), 0)
-        self.assertEqual(command.lines, ["n1 joined 1 of 2"])
+        self.assertEqual(command.lines, ["n1 has joined; 1 address answered"])
         self.assertEqual(command.errors, "txserf: only 1 of 2 addresses were joined\n")
 
         self.assertEqual(self.start("join", "127.0.0.1:1", "127.0.0.1:2").exit_code(within=3), 1)
