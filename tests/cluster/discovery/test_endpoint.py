@@ -111,6 +111,19 @@ class ConnectTests(ThreeServersCase):
         error = self.failureResultOf(connecting, NoMember).value
         self.assertIn("this may be out of date, because the agent is unreachable", str(error))
 
+    def test_no_member_says_that_the_agent_is_isolated(self) -> None:
+        self.serf = self.new_serf("n1")
+        endpoint = self.round_robin()
+        self.nodes.partition(["n1"])
+        self.nodes.settle(self.clock)
+
+        error = self.failureResultOf(self.start_connecting(endpoint), NoMember).value
+        self.assertEqual(
+            str(error),
+            "no member is alive and has role='web'; "
+            "this may be wrong, because the agent reaches no other member",
+        )
+
     def test_changes_during_an_attempt_are_taken_into_account(self) -> None:
         endpoint = self.round_robin()
         self.nodes.fail("w1")
