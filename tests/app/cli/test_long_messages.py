@@ -39,6 +39,7 @@ class LongMessageTests(CliCase):
         self.fail_all()
         self.advance(15)
         self.assert_shortened("query", "load", "n1", *NAMES)
+        self.assert_shortened("query", "load", "--expect", "33")
         self.assert_shortened("wait", "1", "role=web", "--timeout", "1")
         self.assert_shortened("keys", "remove", "a" * 43 + "=")
 

@@ -154,6 +154,10 @@ class HelpTests(CommandLineCase):
         self.assertIn("\nEvents and queries:\n  event ", text)
         self.assertIn("\n  -o, --output FORM", text)
 
+    def test_the_help_of_query_says_who_is_skipped(self) -> None:
+        text = " ".join(self.run_main("query", "--help").split())
+        self.assertIn("Members that are down are skipped, unless you name them.", text)
+
     def test_each_command_has_two_examples_that_work(self) -> None:
         texts = {name: self.run_main(name, "--help") for name in PROGRAM.commands}
         for command in PROGRAM.commands.values():

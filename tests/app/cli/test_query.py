@@ -59,6 +59,28 @@ class QueryTests(CliCase):
         self.assertEqual(command.exit_code(within=0.5), 3)
         self.assertEqual(command.errors, "txserf: 3 of 5 answered\n")
 
+    def test_selected_members_that_are_down_are_named_only_if_too_few_answer(self) -> None:
+        self.hosts = self.hosts[:1]
+        self.add_handlers("n1")
+        self.cluster.add("web1")
+        self.advance(3)
+        self.cluster.leave("n2")
+        self.cluster.fail("n3")
+        self.cluster.fail("web1")
+        self.advance(15)
+
+        command = self.start("query", "load", "n.", "--expect", "3")
+        self.assertEqual(command.exit_code(within=0.5), 3)
+        self.assertEqual(
+            command.errors, "txserf: 1 of 3 answered; members that are down were skipped: n2, n3\n"
+        )
+
+        for expect in ("all", "1"):
+            with case(expect):
+                command = self.start("query", "load", "n.", "--expect", expect, "-o", "table")
+                self.assertEqual(command.exit_code(within=0.5), 0)
+                self.assertEqual(command.errors, "txserf: 1 of 1 answered\n")
+
     def test_a_query_ends_when_enough_members_have_answered(self) -> None:
         self.cluster.agents["n1"].handle_query("load", lambda query: query.payload + b"\n\n")
         self.add_handlers("n2", "n3")
