@@ -115,31 +115,81 @@ def test_advertise_outlives_a_logout(agent: Agent) -> None:
             assert holds_in_time(is_advertised)
 
 
-def test_template_watch_outlives_a_logout_but_not_a_sighup(
-    agent: Agent, tmp_path: Path, default_sighup: None
-) -> None:
-    source, file = tmp_path / "version.j2", tmp_path / "version"
+def watch_version(agent: Agent, folder: Path) -> list[str]:
+    """Return the arguments of a command that keeps the agent's tag ``version`` in a file."""
+    source = folder / "version.j2"
     source.write_text("{{ agent.tags.get('version') }}")
+    return ["template", str(source), str(folder / "version"), "--watch", "-a", agent.rpc]
+
+
+def assert_follows_version(process: subprocess.Popen[bytes], agent: Agent, folder: Path) -> None:
+    file = folder / "version"
 
     def is_written(version: str) -> bool:
         assert process.poll() is None
         return file.exists() and file.read_text() == version
 
-    with logged_out("template", str(source), str(file), "--watch", "-a", agent.rpc) as process:
-        for version in "123":  # every write causes a line in the log
-            agent.serf("tags", f"-set=version={version}")
-            assert holds_in_time(partial(is_written, version))
+    for version in "123":  # every write causes a line in the log
+        agent.serf("tags", f"-set=version={version}")
+        assert holds_in_time(partial(is_written, version))
+
+
+def test_template_watch_outlives_a_logout_but_not_a_sighup(
+    agent: Agent, tmp_path: Path, default_sighup: None
+) -> None:
+    with logged_out(*watch_version(agent, tmp_path)) as process:
+        assert_follows_version(process, agent, tmp_path)
         process.send_signal(signal.SIGHUP)
         assert process.wait(HANG_TIMEOUT) == 128 + signal.SIGHUP
 
 
-def test_a_rollout_outlives_a_logout(tmp_path: Path) -> None:
-    script = f"query:deploy=touch {tmp_path}/$SERF_SELF_NAME; echo done"
-    with cluster(2, event_handlers=[script]) as (agent, _):
-        options = ["--batch=1", f"--timeout={HANG_TIMEOUT}", "-a", agent.rpc]
+@pytest.mark.linux  # Only Linux has /dev/full.
+def test_template_watch_outlives_a_full_disk_for_its_log(agent: Agent, tmp_path: Path) -> None:
+    command = [*PROGRAM, *watch_version(agent, tmp_path)]
+    with open("/dev/full", "w") as log:
+        process = subprocess.Popen(command, stdout=log, stderr=log)
+    try:
+        assert_follows_version(process, agent, tmp_path)
+    finally:
+        process.kill()
+        process.wait()
+
+
+def test_events_ends_after_a_logout(agent: Agent) -> None:
+    def ends_after_another_event() -> bool:
+        agent.serf("event", "-coalesce=false", "deploy")
+        return process.poll() is not None
+
+    with logged_out("events", "-a", agent.rpc) as process:
+        assert holds_in_time(ends_after_another_event)
+    assert process.returncode > 0
+
+
+def test_a_rollout_outlives_a_logout(agent: Agent, tmp_path: Path) -> None:
+    folder = tmp_path / "deployed"
+    folder.mkdir()
+    script = f"query:deploy=touch {folder}/$SERF_SELF_NAME; echo done"
+    with cluster(2, event_handlers=[script]) as (second, _):
+        # The first agent is alone, so the output begins with "using ...", before the first batch.
+        options = ["--batch=1", f"--timeout={HANG_TIMEOUT}", "-a", f"{agent.rpc},{second.rpc}"]
         with logged_out("query", "deploy", *options) as process:
             assert process.wait(HANG_TIMEOUT) == 0
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["n1", "n2"]
+    assert sorted(path.name for path in folder.iterdir()) == ["n1", "n2"]
+
+
+@pytest.mark.linux  # Only Linux has /dev/full.
+def test_a_rollout_ends_at_a_closed_pipe_or_a_full_disk() -> None:
+    read_end, write_end = os.pipe()
+    os.close(read_end)
+    # Only n1 answers, so a rollout that continues would wait for n2.
+    script = "query:deploy=test $SERF_SELF_NAME = n1 && echo done"
+    with cluster(2, event_handlers=[script]) as (agent, _):
+        options = ["--batch=1", f"--timeout={2 * HANG_TIMEOUT}", "-a", agent.rpc]
+        command = [*PROGRAM, "query", "deploy", *options]
+        for target, exit_code in ((write_end, 128 + signal.SIGPIPE), ("/dev/full", 1)):
+            with open(target, "w") as output:
+                result = subprocess.run(command, stdout=output, timeout=HANG_TIMEOUT)
+            assert result.returncode == exit_code, target
 
 
 @pytest.mark.linux  # Only Linux has /dev/full.
