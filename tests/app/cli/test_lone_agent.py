@@ -9,6 +9,8 @@ from twisted.internet.task import deferLater
 from tests.app.cli.cli_case import CliCase
 from tests.helpers.fakes import Endpoint
 from tests.helpers.loop_cases import case
+from txserf._app.cli.output import StderrLog
+from txserf._core.serf.query import Query
 from txserf._core.serf.serf import Serf
 
 CHOOSING_COMMANDS = [
@@ -86,6 +88,24 @@ class NotJoinedTests(LoneAgentCase):
         self.hosts = [self.first.endpoint(), other.endpoint(), self.second.endpoint()]
         self.assert_uses_the_cluster()
 
+    def test_the_first_of_several_better_agents_is_chosen(self) -> None:
+        self.hosts = [self.cluster.agents[name].endpoint() for name in ("web.1", "n2", "n3", "n1")]
+        command = self.start("members")
+        self.assertEqual(command.exit_code(within=1), 0)
+        self.assertRegex(command.errors, "^txserf: using [^,]*n2[^,]*, because")
+
+    def test_a_third_agent_takes_over_if_the_chosen_one_goes_down(self) -> None:
+        self.hosts = [self.cluster.agents[name].endpoint() for name in ("web.1", "n1", "n2")]
+
+        def fail_chosen_agent(message: str) -> None:
+            if message.startswith("txserf: using "):
+                self.cluster.fail("n1")
+
+        command = self.start("members", "-o", "names", log=StderrLog(self.clock, fail_chosen_agent))
+        self.assertEqual(command.exit_code(within=15), 0)
+        self.assertFalse(self.second.running)
+        self.assertEqual(command.lines, ["n1", "n2", "n3", "n4"])
+
     def test_a_slow_second_agent_does_not_lead_back_to_the_first(self) -> None:
         # 0.9 s fit into --timeout, but not into the share of it that a failover gives a host.
         slow = self.second.endpoint()
@@ -137,6 +157,19 @@ class CutOffTests(LoneAgentCase):
         self.cluster.partition(["web.1", "n4"])
         self.advance_until_first_has_failed(1)
         self.assertIn("web.1", self.run_command("members", "alive", within=2).output)
+
+    def test_an_agent_stays_if_only_its_first_ping_misses_the_surviving_peer(self) -> None:
+        self.cluster.partition(["web.1", "n4"])
+        self.advance_until_first_has_failed(1)
+        send = Serf.query
+
+        def miss_once(serf: Serf, name: str, timeout: float | None) -> Query:
+            self.patch(Serf, "query", send)
+            return send(serf, name, timeout=timeout, nodes=["web.1"])
+
+        self.patch(Serf, "query", miss_once)
+        self.assertIn("web.1", self.run_command("members", "alive", within=5).output)
+        self.assertIs(Serf.query, send, "no ping was sent")
 
 
 class CostTests(CliCase):
