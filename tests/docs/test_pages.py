@@ -583,6 +583,19 @@ def test_a_command_runs(block: Block, tmp_path: Path, request: pytest.FixtureReq
     check_output(block, output)
 
 
+@pytest.mark.real
+@pytest.mark.subprocess
+def test_an_agent_that_has_not_joined_leaves_the_targets_of_prometheus_alone(
+    agent: Agent, tmp_path: Path
+) -> None:
+    targets = tmp_path / "targets.json"
+    targets.write_text("the old targets")
+    lines = documented_program("docs/cli.rst", "-o prometheus").replace("timeout 10", "timeout 1")
+    script = f'txserf() {{ "{sys.executable}" -m txserf "$@" --agent {agent.rpc}; }}\n{lines}'
+    run_command(["bash", "-c", f"{script}\ntest $? = 3"], tmp_path, environment())
+    assert targets.read_text() == "the old targets"
+
+
 def test_documented_command_lines_are_valid(monkeypatch: pytest.MonkeyPatch) -> None:
     """This includes blocks that are not run."""
     lines = list(command_lines())
