@@ -77,6 +77,12 @@ class OpenConnectionTests(EndpointCase):
         self.answer()
         self.assertEqual(self.successResultOf(waiting), {})
 
+    def test_the_client_moves_on_from_a_server_that_hangs_while_its_agent_is_alive(self) -> None:
+        unanswered = self.call()
+        self.run_for(10)
+        self.failureResultOf(unanswered, defer.TimeoutError)
+        self.assertEqual(self.ports, [8001, 8002])
+
     def test_the_client_keeps_a_server_whose_agent_has_died(self) -> None:
         self.nodes.fail("s1")
         for _ in range(10):
