@@ -29,7 +29,7 @@ class Observer:
     Receives reports about events and handlers. Override the methods that you need.
 
     Write them with ``def``, because a router refuses ``async def``. Do not block in them. With
-    ``txserf.blocking``, they run in txserf's own thread. An exception in a method is logged.
+    ``txserf.blocking``, they run in txserf's thread and cannot call txserf. Exceptions are logged.
     """
 
     def arrived(self, type: str) -> None:
