@@ -81,6 +81,15 @@ class QueryTests(CliCase):
                 self.assertEqual(command.exit_code(within=0.5), 0)
                 self.assertEqual(command.errors, "txserf: 1 of 1 answered\n")
 
+    def test_selected_members_that_are_down_are_also_named_if_no_other_is_selected(self) -> None:
+        self.cluster.add("web1", {"role": "web"})
+        self.advance(3)
+        self.cluster.fail("web1")
+        self.advance(15)
+        command = self.start("query", "load", "role=web", "--expect", "1")
+        self.assertEqual(command.exit_code(within=0.5), 3)
+        self.assertIn("; members that are down were skipped: web1\n", command.errors)
+
     def test_a_query_ends_when_enough_members_have_answered(self) -> None:
         self.cluster.agents["n1"].handle_query("load", lambda query: query.payload + b"\n\n")
         self.add_handlers("n2", "n3")
