@@ -9,7 +9,7 @@ from tests.helpers.router_case import RouterCase
 from txserf import Router, Serf
 from txserf._cluster.handlers.router import routes_of
 from txserf._cluster.handlers.service import replace_routes
-from txserf.handlers import Observer
+from txserf.handlers import Observer, RouterService
 
 
 class PartitionTests(RouterCase):
@@ -155,10 +155,10 @@ class PartitionTests(RouterCase):
         observer = mock.Mock(Observer)
         self.bind(observer=observer)
         self.cluster.restart("n1")
-        self.advance(5.0)
+        self.advance(30.0)
         self.cluster.heal()
         self.serf.join([self.cluster.agents["n2"].bind])
-        self.advance(5.0)
+        self.advance(40.0)
         self.assertEqual(observer.resumed.call_count, 2)  # for the outage and the join
 
         self.partition_with(3)
@@ -207,8 +207,24 @@ class PartitionTests(RouterCase):
         service = self.bind()
         self.send_steadily(600)
 
+        self.reload_with_event_handler(service)
+        self.assert_logged("events may be missing", 0)
+
+    def test_a_return_from_before_a_reload_that_begins_to_poll_does_not_count(self) -> None:
+        self.cluster.add("n3")
+        self.advance(3.0)
+        self.cluster.fail("n3")
+        self.advance(15.0)
+        self.router.query()(self.received.append)
+        service = self.bind()
+        self.cluster.recover("n3")
+        self.send_steadily(600)
+
+        self.reload_with_event_handler(service)
+        self.assert_logged("events may be missing", 0)
+
+    def reload_with_event_handler(self, service: RouterService) -> None:
         router = Router()
         router.user_event()(self.received.append)
         replace_routes(service, routes_of(router))
         self.advance(2.0)
-        self.assert_logged("events may be missing", 0)

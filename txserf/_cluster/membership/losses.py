@@ -46,12 +46,16 @@ class _Reading(NamedTuple):
 
 
 class LossDetector:
-    """Follows the members and the event clock of an agent. See the module's docstring."""
+    """
+    Follows the members and the event clock of an agent. See the module's docstring.
+
+    :ivar last_gap_at: when the program last got a gap of any kind. The owner sets this.
+    """
 
     def __init__(self) -> None:
+        self.last_gap_at = -math.inf
         self._connection: object = None  # of the last snapshot
         self._alone_since: float | None = None
-        self._last_gap_at = -math.inf
         self._readings: deque[_Reading] = deque()  # those of the last minute, and one before it
         self._failed: dict[str, _Reading] = {}  # for every failed member, a reading before that
         self._returned: dict[_Reading, float] = {}  # those readings, and when the member returned
@@ -69,11 +73,6 @@ class LossDetector:
         self._connection = snapshot.connection
         self._returned.clear()
         return None
-
-    def record_gap(self, gap: Gap) -> None:
-        """Record a gap of any kind that the program has received, so that it now catches up."""
-        self._last_gap_at = gap.resumed_at
-        self._returned.clear()
 
     def forget_partitions(self) -> None:
         """Forget all readings, because the snapshots were too rare to interpret them."""
@@ -100,7 +99,7 @@ class LossDetector:
         # The readings at which a partition that ends now may have begun.
         starts = list(self._returned)
         polls_often = resync == "auto" or resync <= 1  # otherwise, normal traffic is a jump, too
-        if polls_often and now >= self._last_gap_at + _CATCH_UP_TIME:
+        if polls_often and now >= self.last_gap_at + _CATCH_UP_TIME:
             starts.append(self._readings[-1])
 
         gap = None
