@@ -150,19 +150,19 @@ class PartitionTests(RouterCase):
 
     def test_the_events_from_before_a_join_do_not_count_for_a_return(self) -> None:
         self.send_steadily(600)
-        self.cluster.partition(["n1"])
+        lone_agent = self.cluster.add("n3", join=False)
+        serf = Serf([lone_agent.endpoint()], reactor=self.clock)
+        self.addCleanup(serf.close)
         self.router.user_event("deploy")(self.received.append)
         observer = mock.Mock(Observer)
-        self.bind(observer=observer)
-        self.cluster.restart("n1")
-        self.advance(30.0)
-        self.cluster.heal()
-        self.serf.join([self.cluster.agents["n2"].bind])
-        self.advance(40.0)
-        self.assertEqual(observer.resumed.call_count, 2)  # for the outage and the join
+        self.bind(serf, observer=observer)
+        lone_agent.drop_connections()  # for a minute, a jump of the event clock is ignored
+        self.advance(10.0)
+        serf.join([self.cluster.agents["n1"].bind])
+        self.advance(5.0)
 
         self.partition_with(3)
-        self.assertEqual(observer.resumed.call_count, 2)
+        self.assertEqual(observer.resumed.call_count, 2)  # for the outage and the join
 
     def test_a_burst_that_follows_an_outage_does_not_cause_another_call(self) -> None:
         self.start_routers()

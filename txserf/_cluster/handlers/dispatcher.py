@@ -216,7 +216,7 @@ class Dispatcher:
         self._tasks[task] = None
         try:
             result = await task.run(self.timeout)
-        except Exception:  # not the handler's own, which `run` logs; a query must free its slot
+        except Exception:  # our own, because `run` catches the handler's; the slot must be freed
             _log.failure("cannot handle {event}", event=describe(task.event))
             result = Result(Outcome.FAILED, duration=0.0, status=None)
         del self._tasks[task]

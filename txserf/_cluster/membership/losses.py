@@ -11,8 +11,8 @@ LTime of the next event, is 100. Then n1 sends one event, and n2 sends 700.
 - n2 discards the event of n1, because LTime 100 is too old by now. Its event clock does not jump,
   but has advanced by 700 while n1 was unreachable.
 
-So `LossDetector` looks for both signs. It cannot know whether the other side has sent anything, so
-it also reports a member that has only crashed and returns after 512 events.
+So `LossDetector` looks for both signs of a partition. It cannot know whether the other side has
+sent anything, so it also reports a member that has only crashed and returns after 512 events.
 """
 
 from __future__ import annotations
@@ -58,7 +58,8 @@ class LossDetector:
         self._alone_since: float | None = None
         self._readings: deque[_Reading] = deque()  # those of the last minute, and one before it
         self._failed: dict[str, _Reading] = {}  # for every failed member, a reading before that
-        self._returned: dict[_Reading, float] = {}  # those readings, and when the member returned
+        # When a member returns, its reading moves here for a minute, with the time of the return.
+        self._returned: dict[_Reading, float] = {}
 
     def update(self, snapshot: Snapshot, now: float, resync: Resync) -> Gap | None:
         """Return the gap that ends now, if any. *resync* is the interval of the snapshots."""

@@ -132,7 +132,7 @@ class MemberWatcher:
         self._stop_listening: Callable[[], None] = lambda: None
         self._snapshot: Snapshot | None = None
         self._first_snapshot_at = 0.0  # of the last snapshot's connection
-        self._counts: dict[str, str] = {}  # from the list, because its stats may be newer
+        self._counts: dict[str, str] = {}  # from the list; the snapshot's stats may be newer
         self._oversized = 0  # how many members were left out of the last list
         self._last_early_poll_at = -math.inf
         self._backoff = 0.0  # zero unless the last poll has failed
