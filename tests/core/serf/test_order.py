@@ -10,7 +10,7 @@ from unittest import mock
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from tests.helpers.fakes import KEYS, FakeAgent, reply
+from tests.helpers.fakes import KEYS, MEMBERS, FakeAgent, reply
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
@@ -182,7 +182,9 @@ class OrderTests(SerfCase):
         calls: dict[str, Callable[[], Deferred[Any]]] = {
             "tags": partial(self.serf.set_tags, {"a": "1"}),
             "install-key": partial(self.serf.install_key, "new"),
+            "members-filtered": partial(self.serf.members, name="web(1|2)+"),
         }
+        bodies = {"install-key": KEYS, "members-filtered": MEMBERS}
         for command, call in calls.items():
             with case(command):
                 first = call()
@@ -197,7 +199,7 @@ class OrderTests(SerfCase):
 
                 second = call()
                 agent = self.accept_only_attempt()
-                agent.reply(agent.expect_request(command).seq, None if command == "tags" else KEYS)
+                agent.reply(agent.expect_request(command).seq, bodies.get(command))
                 agent.finish_closing()
                 self.successResultOf(second)
 

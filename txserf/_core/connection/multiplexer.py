@@ -125,13 +125,13 @@ class Multiplexer:
         for exchange in exchanges:
             if exchange.seq is None:
                 exchange.seq = self._next_seq()
-            exchange.connection = self
-            self.calls[exchange.seq] = exchange
             # `Serf` decodes its records itself, so its IDs were never renumbered.
             if exchange.command is commands.RESPOND and not exchange.decodes_bodies:
                 agent_id = self._query_ids.for_agent(exchange.values["ID"])
                 exchange.packed_body = commands.RESPOND.body({**exchange.values, "ID": agent_id})
             header = exchange.command.prefix + codec.pack(exchange.seq)
+            exchange.connection = self  # only now, so that it counts as unsent if packing fails
+            self.calls[exchange.seq] = exchange
             self._unsent.append(header + exchange.packed_body)
 
         if not self._dispatching:
