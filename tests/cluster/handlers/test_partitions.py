@@ -135,14 +135,24 @@ class PartitionTests(RouterCase):
         for number in range(600):
             serf.event("key", str(number))
 
-    def test_a_burst_that_follows_a_join_does_not_cause_another_call(self) -> None:
-        lone_agent = self.cluster.add("n3", join=False)
-        serf = Serf([lone_agent.endpoint()], reactor=self.clock)
+    def start_on_lone_agent(self) -> tuple[Serf, mock.Mock]:
+        """Start a router on n3, which has not joined. Return its `Serf` and its observer."""
+        serf = Serf([self.cluster.add("n3", join=False).endpoint()], reactor=self.clock)
         self.addCleanup(serf.close)
         self.router.user_event("deploy")(self.received.append)
         observer = mock.Mock(Observer)
-        observer.resumed.side_effect = lambda: self.send_burst(serf)
         self.bind(serf, observer=observer)
+        return serf, observer
+
+    def test_a_burst_is_also_reported_on_a_lone_agent(self) -> None:
+        serf, observer = self.start_on_lone_agent()
+        self.send_burst(serf)
+        self.advance(2.0)
+        observer.resumed.assert_called_once()
+
+    def test_a_burst_that_follows_a_join_does_not_cause_another_call(self) -> None:
+        serf, observer = self.start_on_lone_agent()
+        observer.resumed.side_effect = lambda: self.send_burst(serf)
 
         serf.join([self.cluster.agents["n1"].bind])
         self.advance(5.0)
@@ -150,13 +160,8 @@ class PartitionTests(RouterCase):
 
     def test_the_events_from_before_a_join_do_not_count_for_a_return(self) -> None:
         self.send_steadily(600)
-        lone_agent = self.cluster.add("n3", join=False)
-        serf = Serf([lone_agent.endpoint()], reactor=self.clock)
-        self.addCleanup(serf.close)
-        self.router.user_event("deploy")(self.received.append)
-        observer = mock.Mock(Observer)
-        self.bind(serf, observer=observer)
-        lone_agent.drop_connections()  # for a minute, a jump of the event clock is ignored
+        serf, observer = self.start_on_lone_agent()
+        self.cluster.agents["n3"].drop_connections()  # so that the jump at the join is ignored
         self.advance(10.0)
         serf.join([self.cluster.agents["n1"].bind])
         self.advance(5.0)

@@ -63,9 +63,8 @@ class LossDetector:
 
     def update(self, snapshot: Snapshot, now: float, resync: Resync) -> Gap | None:
         """Return the gap that ends now, if any. *resync* is the interval of the snapshots."""
-        if self._alone_since is not None:
+        if join := self._find_join(snapshot, now):
             self._readings.clear()  # a lone agent's event clock says nothing about its cluster's
-        join = self._find_join(snapshot, now)
         partition = self._find_partition(snapshot, now, resync)
         if snapshot.connection is self._connection:
             return join or partition
