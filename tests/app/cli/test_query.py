@@ -6,7 +6,7 @@ import json
 from functools import partial
 from unittest import mock
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
 from tests.helpers.loop_cases import case
@@ -72,7 +72,7 @@ class QueryTests(CliCase):
         command = self.start("query", "load", "n.", "--expect", "3")
         self.assertEqual(command.exit_code(within=0.5), 3)
         self.assertEqual(
-            command.errors, "txserf: 1 of 3 answered; members that are down were skipped: n2, n3\n"
+            command.errors, "txserf: 1 of 3 answered; selected members that are down: n2, n3\n"
         )
 
         for expect in ("all", "1"):
@@ -88,7 +88,7 @@ class QueryTests(CliCase):
         self.advance(15)
         command = self.start("query", "load", "role=web", "--expect", "1")
         self.assertEqual(command.exit_code(within=0.5), 3)
-        self.assertIn("; members that are down were skipped: web1\n", command.errors)
+        self.assertIn("; selected members that are down: web1\n", command.errors)
 
     def test_a_query_ends_when_enough_members_have_answered(self) -> None:
         self.cluster.agents["n1"].handle_query("load", lambda query: query.payload + b"\n\n")
@@ -352,6 +352,110 @@ class BatchTests(CliCase):
                 self.assertEqual(command.exit_code(within=0.2), 2)
 
 
+class ChangedTagsTests(CliCase):
+    def deploy(self, *words: str) -> StartedCommand:
+        """Start a deploy on three web servers. The answer of web1 waits for ``self.answer``."""
+        self.asked: list[str] = []
+        self.answer: Deferred[str] = Deferred()
+
+        def handle(name: str, query: QueryEvent) -> Deferred[str] | str:
+            self.asked.append(name)
+            return self.answer if name == "web1" else "ok"
+
+        for name in ("web1", "web2", "web3"):
+            self.cluster.add(name, {"role": "web"}).handle_query("deploy", partial(handle, name))
+        self.advance(3)
+        options = ["--batch=1", "--timeout=20", "--output=json"]
+        command = self.start("query", "deploy", "role=web", *words, *options)
+        self.advance(1)
+        return command
+
+    def replace_with_database(self, name: str) -> None:
+        self.cluster.restart(name, {"role": "db"})
+        self.advance(1)
+
+    def assert_only_web1_was_asked(
+        self, command: StartedCommand, *, not_asked: list[str], skipped: list[str]
+    ) -> None:
+        self.assertEqual(self.asked, ["web1"])
+        self.assertEqual((command.json["not_asked"], command.json["skipped"]), (not_asked, skipped))
+
+    def test_a_rollout_stops_before_a_database_that_has_taken_a_servers_name(self) -> None:
+        command = self.deploy()
+        self.replace_with_database("web2")
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assert_only_web1_was_asked(command, not_asked=["web3"], skipped=["web2"])
+        self.assertEqual(
+            command.errors,
+            "txserf: batch 1 of 3: web1\n"
+            "txserf: succeeded: web1\n"
+            "txserf: not asked: web3\n"
+            "txserf: skipped: web2\n"
+            "txserf: stopped before batch 2 of 3; no longer selected: web2\n",
+        )
+
+    def test_a_rollout_continues_up_to_a_server_that_was_drained(self) -> None:
+        command = self.deploy("drain!=yes")
+        self.cluster.restart("web3", {"role": "web", "drain": "yes"})
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=2), 3)
+        self.assertEqual(self.asked, ["web1", "web2"])
+        self.assertEqual((command.json["not_asked"], command.json["skipped"]), ([], ["web3"]))
+
+    def test_a_member_that_has_had_its_turn_may_change_its_tags(self) -> None:
+        command = self.deploy()
+        self.answer.callback("ok")
+        self.cluster.agents["web2"].latency = 1
+        self.advance(0.5)
+        self.replace_with_database("web1")
+        self.assertEqual(command.exit_code(within=10), 0)
+        self.assertEqual(command.json["succeeded"], ["web1", "web2", "web3"])
+        self.assertEqual(command.json["skipped"], [])
+
+    def test_a_member_that_has_only_died_is_asked_and_has_failed(self) -> None:
+        command = self.deploy("alive")
+        self.cluster.fail("web2")
+        self.advance(10)
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=22), 3)
+        self.assertEqual(command.json["failed"], ["web2"])
+        self.assert_only_web1_was_asked(command, not_asked=["web3"], skipped=[])
+
+    def test_a_database_is_also_skipped_if_it_has_failed_because_it_may_be_frozen(self) -> None:
+        command = self.deploy()
+        self.replace_with_database("web2")
+        self.cluster.fail("web2")
+        self.advance(10)
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assert_only_web1_was_asked(command, not_asked=["web3"], skipped=["web2"])
+
+    def test_the_summary_of_a_failure_knows_the_changes_during_its_batch(self) -> None:
+        command = self.deploy()
+        self.replace_with_database("web3")
+        self.answer.callback("txserf-error: disk full")
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assert_only_web1_was_asked(command, not_asked=["web2"], skipped=["web3"])
+
+    def test_the_summary_after_ctrl_c_knows_the_changes_during_its_batch(self) -> None:
+        command = self.deploy()
+        self.replace_with_database("web3")
+        result = command.cancel()
+        self.advance(1)
+        self.failureResultOf(result, CancelledError)
+        self.assert_only_web1_was_asked(command, not_asked=["web2"], skipped=["web3"])
+
+    def test_a_frozen_agent_delays_the_summary_by_only_a_second(self) -> None:
+        command = self.deploy()
+        self.cluster.agents["n1"].pause()
+        result = command.cancel()
+        self.advance(1.1)
+        self.assert_only_web1_was_asked(command, not_asked=["web2", "web3"], skipped=[])
+        self.advance(2)
+        self.failureResultOf(result, CancelledError)
+
+
 class RetryTests(CliCase):
     def deploy_that_misses_n2(self, *options: str, answer: str | None = "ok") -> StartedCommand:
         """Start a deploy whose first batch is n1 and n2. Afterward, n2 is still cut off."""
@@ -413,6 +517,13 @@ class RetryTests(CliCase):
         self.advance(18.7)
         self.cluster.leave("n2")  # it acknowledges pings for another second
         self.assert_no_retry(command)
+
+    def test_there_is_no_retry_if_the_member_is_no_longer_selected(self) -> None:
+        command = self.deploy_that_misses_n2("--retry", "role!=db")
+        self.cluster.heal()
+        self.cluster.restart("n2", {"role": "db"})
+        self.assert_no_retry(command)
+        self.assertEqual(command.json["unknown"], ["n2"])
 
     def test_retry_without_batch_is_a_usage_error(self) -> None:
         command = self.start("query", "deploy", "--retry")

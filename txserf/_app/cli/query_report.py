@@ -107,14 +107,18 @@ class QueryReport:
             "missing": self.missing,
         }
 
-    def by_outcome(self, names: Sequence[str]) -> dict[str, list[str]]:
-        """Divide the selected members into four groups."""
+    def by_outcome(
+        self, names: Sequence[str], down: Sequence[str], unselected: set[str]
+    ) -> dict[str, list[str]]:
+        """Group a rollout's members. It skips those that were *down*, or are *unselected* now."""
         asked = set(self.asked)
+        waiting = [name for name in names if name not in asked]
         return {
             "succeeded": [name for name in names if name in self.answers],
             "failed": [name for name in names if name in self.errors or name in self._down],
             "unknown": self._unknown,
-            "not_asked": [name for name in names if name not in asked],
+            "not_asked": [name for name in waiting if name not in unselected],
+            "skipped": [*down, *(name for name in waiting if name in unselected)],
         }
 
     def problems(self) -> list[str]:
