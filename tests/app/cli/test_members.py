@@ -190,6 +190,16 @@ class WaitTests(CliCase):
         self.assertEqual(command.exit_code(within=5), 0)
         self.assertEqual(command.lines[0].split()[0], "db1")
 
+    def test_after_a_reconnect_it_counts_only_what_the_present_agent_lists(self) -> None:
+        old = self.cluster.add("web1", {"role": "web"}, join=False)
+        new = self.cluster.add("web2", {"role": "web"}, join=False)
+        self.hosts = [old.endpoint(), new.endpoint()]
+        command = self.start("wait", "2", "role=web", "--timeout", "20")
+        self.advance(5)
+        self.cluster.fail("web1")
+        self.assertEqual(command.exit_code(within=16), 3)
+        self.assertEqual(command.errors, "txserf: wait: found 1 of 2 members (web2)\n")
+
     def test_a_timeout_lists_found_and_missing_members(self) -> None:
         self.cluster.fail("n3")
         self.advance(10)
