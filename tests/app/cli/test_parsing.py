@@ -154,9 +154,10 @@ class HelpTests(CommandLineCase):
         self.assertIn("\nEvents and queries:\n  event ", text)
         self.assertIn("\n  -o, --output FORM", text)
 
-    def test_the_help_of_query_says_who_is_skipped(self) -> None:
+    def test_the_help_of_query_does_not_claim_that_members_are_skipped(self) -> None:
         text = " ".join(self.run_main("query", "--help").split())
-        self.assertIn("Members that are down are skipped, unless you name them.", text)
+        self.assertIn("Members that are down count only if you name them.", text)
+        self.assertNotIn("skipped", text)
 
     def test_each_command_has_two_examples_that_work(self) -> None:
         texts = {name: self.run_main(name, "--help") for name in PROGRAM.commands}
@@ -297,7 +298,10 @@ class ClusterProfileTests(CommandLineCase):
                 self.assertNotIn("s3cret", errors)
 
     def test_cluster_and_agent_exclude_each_other(self) -> None:
-        self.assertIn("not both", self.usage_error("members", "--cluster", "prod", "-a", "h"))
+        self.assertEqual(
+            self.usage_error("members", "--cluster", "prod", "-a", "h"),
+            "cannot combine --agent and --cluster; use --agent with --auth-key-file instead",
+        )
 
     def test_other_options_override_the_environment_variable(self) -> None:
         self.file.write_text('[prod]\nagent = "p"\n')
@@ -308,6 +312,48 @@ class ClusterProfileTests(CommandLineCase):
         for argv in (["run"], ["run", "-a", "h"], ["run", "-c", str(config)], ["demo"]):
             self.run_main(*argv)
         self.assertEqual([options["agent"] for options in captured], ["p", "h", "c", None])
+
+    def config_with_key(self, *lines: str) -> str:
+        """Export the cluster "staging", and return the path of a configuration with an RPC key."""
+        self.file.write_text('[staging]\nagent = "s"\n')
+        os.environ["TXSERF_CLUSTER"] = "staging"
+        self.key_file = self.file.with_name("rpc.key")
+        self.key_file.write_text("s3cret")
+        self.key_file.chmod(0o600)
+        config = self.file.with_name("run.toml")
+        config.write_text("\n".join([f'auth-key-file = "{self.key_file}"', *lines]))
+        return str(config)
+
+    def test_the_variable_alone_does_not_redirect_a_configuration_with_a_key(self) -> None:
+        config = self.config_with_key()
+        self.capture_service_options()
+        for options in ([], ["--check-config"]):
+            with case(options):
+                self.assertEqual(
+                    self.usage_error("run", "-c", config, *options),
+                    f"{config} has its own RPC key, but $TXSERF_CLUSTER is set; "
+                    "unset it, or pass --cluster staging if the file is for that cluster; "
+                    "see 'txserf run --help'",
+                )
+
+    def test_a_configuration_with_a_key_runs_unless_only_the_variable_would_choose(self) -> None:
+        config = self.config_with_key()
+        captured = self.capture_service_options()
+        self.run_main("run", "-c", config, "--cluster", "staging")
+        self.run_main("run", "-c", config, "--auth-key-file", str(self.key_file))
+        self.run_main("run", "-c", config, "--agent", "h")
+        self.run_main("run", "-c", self.config_with_key('agent = "c"'))
+        config = self.config_with_key()
+        os.environ["TXSERF_CLUSTER"] = ""
+        self.run_main("run", "-c", config)
+        self.assertEqual([options["agent"] for options in captured], ["s", "s", "h", "c", None])
+
+    def test_the_variable_chooses_the_agent_of_a_configuration_without_a_key(self) -> None:
+        config = self.config_with_key()
+        Path(config).write_text("")
+        captured = self.capture_service_options()
+        self.run_main("run", "-c", config)
+        self.assertEqual(captured[0]["agent"], "s")
 
     def test_the_shell_completes_cluster_names(self) -> None:
         self.file.write_text('[prod]\nagent = "p"\n[test]\nagent = "t"\n')

@@ -264,6 +264,55 @@ def test_a_cluster_profile_provides_agents_and_key(auth_agent: Agent, tmp_path: 
     assert result.stdout.split() == [auth_agent.name]
 
 
+@pytest.fixture
+def exported_cluster(shared_cluster: list[Agent], tmp_path: Path) -> dict[str, str]:
+    """Return an environment that selects the cluster "prod". There is also a cluster "staging"."""
+    prod, staging = (agent.rpc for agent in shared_cluster[:2])
+    path = tmp_path / "txserf" / "clusters.toml"
+    path.parent.mkdir()
+    path.write_text(f'[prod]\nagent = "{prod}"\n[staging]\nagent = "{staging}"\n')
+    return {"XDG_CONFIG_HOME": str(tmp_path), "TXSERF_CLUSTER": "prod"}
+
+
+@pytest.mark.parametrize(("exported", "inherited"), [("prod", "staging"), ("", "")])
+def test_the_cluster_option_replaces_an_exported_cluster_for_checks_and_reloads(
+    exported: str, inherited: str, exported_cluster: dict[str, str], tmp_path: Path
+) -> None:
+    source, seen = tmp_path / "hosts.j2", tmp_path / "seen"
+    source.write_text("{{ agent.name }}")
+    record = f'echo "$TXSERF_CLUSTER" >>{seen}'
+    options = ["--cluster", "staging", "--check", f"{record} <%s", "--reload", record]
+    environ = exported_cluster | {"TXSERF_CLUSTER": exported}
+    txserf("template", str(source), str(tmp_path / "hosts"), *options, environ=environ)
+    assert seen.read_text().splitlines() == [inherited, inherited]
+
+
+def test_a_terminal_names_the_cluster_only_if_the_variable_has_chosen_it(
+    exported_cluster: dict[str, str], shared_cluster: list[Agent]
+) -> None:
+    def messages(*options: str, **environ: str) -> list[str]:
+        with in_terminal("members", *options, **exported_cluster | environ) as terminal:
+            assert terminal.wait() == 0
+        return [line for line in terminal.output.splitlines() if "txserf: " in line]
+
+    assert messages() == ["txserf: using the cluster prod, because $TXSERF_CLUSTER is set"]
+    assert messages("--cluster", "staging") == []
+    assert messages("--agent", shared_cluster[0].rpc) == []
+    assert messages(TXSERF_CLUSTER="", SERF_RPC_ADDR=shared_cluster[0].rpc) == []
+
+
+def test_scripts_and_completion_do_not_name_an_exported_cluster(
+    exported_cluster: dict[str, str], shared_cluster: list[Agent]
+) -> None:
+    assert txserf("members", environ=exported_cluster).stderr == ""
+
+    tab = {"_TXSERF_COMPLETE": "bash_complete", "COMP_WORDS": "txserf show ", "COMP_CWORD": "2"}
+    with in_terminal(**exported_cluster, **tab) as terminal:
+        assert terminal.wait() == 0
+    assert shared_cluster[0].name in terminal.output
+    assert "prod" not in terminal.output
+
+
 def test_an_unreachable_agent_gives_a_one_line_error() -> None:
     result = txserf("members", "-a", "127.0.0.1:1", exit_code=1)
     assert result.stdout == ""
