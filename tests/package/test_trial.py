@@ -1,4 +1,4 @@
-"""A trial test that uses txserf can time out. Each test here runs trial in a new process."""
+"""Trial tests that time out, or do not wait for their cleanup. Each runs in a new process."""
 
 from __future__ import annotations
 
@@ -65,8 +65,27 @@ class RouterTests(TestCase):
 """
 
 
-def run_trial(folder: Path, module: str) -> str:
-    """Run a module in which a test fails, and return trial's output."""
+#: Tests replace ACTION with a call that they wait for.
+HASTY_TEARDOWN = """
+from twisted.trial.unittest import TestCase
+
+from txserf import Serf
+from txserf.embedded import EmbeddedCluster
+
+
+class HastyTests(TestCase):
+    def tearDown(self):
+        self.serf.close()
+
+    async def test_it(self):
+        self.serf = Serf(EmbeddedCluster(nodes=1).endpoints())
+        await self.serf.ACTION
+        await self.serf.ping()  # the answers to earlier requests have arrived
+"""
+
+
+def run_trial(folder: Path, module: str, exit_code: int = 1) -> str:
+    """Run a module, and return trial's output. By default, a test has to fail."""
     (folder / "test_it.py").write_text(module)
     trial = subprocess.run(
         [sys.executable, "-m", "twisted.trial", "test_it"],
@@ -76,7 +95,7 @@ def run_trial(folder: Path, module: str) -> str:
         text=True,
         timeout=HANG_TIMEOUT,
     )
-    assert trial.returncode == 1, trial.stdout + trial.stderr
+    assert trial.returncode == exit_code, trial.stdout + trial.stderr
     return trial.stdout
 
 
@@ -97,3 +116,13 @@ def test_a_callback_that_is_stuck_after_the_query_gives_one_error(tmp_path: Path
 
 def test_trial_exits_after_a_test_has_timed_out_during_a_drain(tmp_path: Path) -> None:
     assert "TimeoutError" in run_trial(tmp_path, STUCK_HANDLER)
+
+
+def test_trial_exits_if_a_test_has_advertised_and_does_not_wait_for_close(tmp_path: Path) -> None:
+    module = HASTY_TEARDOWN.replace("ACTION", "advertise({'role': 'web'}).when_set()")
+    assert "DirtyReactorAggregateError" in run_trial(tmp_path, module)
+
+
+def test_close_leaves_no_timer_of_a_stream_that_waits_for_a_join(tmp_path: Path) -> None:
+    module = HASTY_TEARDOWN.replace("ACTION", "stream('user', gaps=True).when_active()")
+    assert "PASSED (successes=1)" in run_trial(tmp_path, module, exit_code=0)

@@ -12,6 +12,7 @@ from tests.helpers.fakes import StoppableClock
 from tests.helpers.loop_cases import case
 from tests.helpers.router_case import RouterCase
 from txserf import UserEvent
+from txserf._core.connection.protocol import CLOSE_TIMEOUT
 
 
 class CleanupTests(RouterCase):
@@ -167,6 +168,22 @@ class ShutdownTests(RouterCase):
 
         shutdown = self.clock.begin_shutdown()
         self.advance(6.1)
+        self.successResultOf(shutdown)
+
+    def test_the_shutdown_ends_although_trial_has_cancelled_the_timer_of_a_close(self) -> None:
+        self.router.user_event()(self.received.append)
+        self.enter_block()
+        self.serf.advertise({"role": "web"})
+        self.advance(1.0)
+        self.cluster.agents["n1"].pause()
+        earlier_timers = set(self.clock.getDelayedCalls())
+        self.serf.close()
+        for timer in set(self.clock.getDelayedCalls()) - earlier_timers:
+            if timer.getTime() == self.clock.seconds() + CLOSE_TIMEOUT:
+                timer.cancel()
+
+        shutdown = self.clock.begin_shutdown()
+        self.advance(5.0)
         self.successResultOf(shutdown)
 
     def test_a_tag_that_a_handler_advertises_during_the_drain_is_deleted(self) -> None:

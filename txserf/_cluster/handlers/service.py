@@ -201,7 +201,7 @@ class RouterService(Service):
 
         # The shutdown triggers of the `Serf` have already run, but the last handlers may have
         # advertised tags or sent events since then.
-        await self._parts.advertiser.close()
+        await self._parts.advertiser.close_at_shutdown()
         await script_guard.when_safe_to_exit()
 
     # -- settings
