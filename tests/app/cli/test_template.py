@@ -30,6 +30,13 @@ class TemplateTests(CliCase):
         self.assertEqual(self.destination.read_text().split(), ["n1", "n2", "n3"])
         self.assertEqual(self.destination.stat().st_mode & 0o777, 0o600)
 
+    def test_a_member_that_has_really_failed_is_removed_from_the_old_file(self) -> None:
+        self.destination.write_text("n1\nn2\nn3\n")
+        self.cluster.fail("n3")
+        self.advance(20)
+        self.run_command(*self.argv())
+        self.assertEqual(self.destination.read_text(), "n1\nn2\n")
+
     def cut_off_n1(self, *, failed: int) -> None:
         """Cut n1 off from four peers, and wait until it has reported some of them as failed."""
         self.cluster.add("n4")
