@@ -288,13 +288,20 @@ class AgentLossTests(EventCase):
     def setUp(self) -> None:
         super().setUp()
         self.purges = self.start_request("/events?type=user:purge")
-        self.failures = self.start_request("/events?type=member-failed")
+        self.failures = self.start_request("/events?type=member-failed,member-leave")
+        types = ("*", "query", "query:load", "user,member-failed", "member-failed,query")
+        self.other_readers = {each: self.start_request(f"/events?type={each}") for each in types}
 
     def gaps_of(self, client: MemoryClient) -> list[tuple[str, int]]:
         gaps = [data for kind, data in client.events if kind == "gap"]
         return [(gap["reason"], round(gap["seconds"])) for gap in gaps]
 
-    def test_a_late_join_is_a_gap_for_readers_of_user_events(self) -> None:
+    def assert_other_readers_have_the_same_gaps(self) -> None:
+        for types, client in self.other_readers.items():
+            with case(types):
+                self.assertEqual(self.gaps_of(client), self.gaps_of(self.purges))
+
+    def test_a_late_join_is_a_gap_for_readers_of_user_events_or_queries(self) -> None:
         self.serf.factory.hosts = self.serf.hosts[:1]
         self.nodes.partition(["n1"])
         self.nodes.restart("n1")
@@ -307,6 +314,7 @@ class AgentLossTests(EventCase):
         outage, (reason, seconds) = self.gaps_of(self.purges)
         self.assertEqual(reason, "join")
         self.assertApproximates(seconds, 12, 1)
+        self.assert_other_readers_have_the_same_gaps()
         self.assertEqual(self.gaps_of(self.failures), [outage])
         self.assertEqual(self.get("/health").json["since"], since)
 
@@ -326,6 +334,7 @@ class AgentLossTests(EventCase):
         ((reason, seconds),) = self.gaps_of(self.purges)
         self.assertEqual(reason, "partition")
         self.assertGreaterEqual(seconds, 700 * 0.025)
+        self.assert_other_readers_have_the_same_gaps()
         self.assertEqual(self.gaps_of(self.failures), [])
 
     def test_a_burst_with_which_readers_catch_up_is_not_another_gap(self) -> None:
