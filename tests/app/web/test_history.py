@@ -317,6 +317,7 @@ class AgentLossTests(EventCase):
         self.assert_other_readers_have_the_same_gaps()
         self.assertEqual(self.gaps_of(self.failures), [outage])
         self.assertEqual(self.get("/health").json["since"], since)
+        self.assertEqual(self.get("/state").json["gaps"], 2)
 
     def send_from_n3(self, count: int) -> None:
         sender = Serf([self.nodes.agents["n3"].endpoint()], reactor=self.clock)
@@ -336,6 +337,7 @@ class AgentLossTests(EventCase):
         self.assertGreaterEqual(seconds, 700 * 0.025)
         self.assert_other_readers_have_the_same_gaps()
         self.assertEqual(self.gaps_of(self.failures), [])
+        self.assertEqual(self.get("/state").json["gaps"], 1)
 
     def test_a_burst_with_which_readers_catch_up_is_not_another_gap(self) -> None:
         self.nodes.agents["n1"].drop_connections()
