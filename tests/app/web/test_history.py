@@ -296,16 +296,22 @@ class AgentLossTests(EventCase):
         gaps = [data for kind, data in client.events if kind == "gap"]
         return [(gap["reason"], round(gap["seconds"])) for gap in gaps]
 
+    def reasons_of(self, client: MemoryClient) -> list[str]:
+        return [reason for reason, _ in self.gaps_of(client)]
+
     def assert_other_readers_have_the_same_gaps(self) -> None:
         for types, client in self.other_readers.items():
             with case(types):
                 self.assertEqual(self.gaps_of(client), self.gaps_of(self.purges))
 
-    def test_a_late_join_is_a_gap_for_readers_of_user_events_or_queries(self) -> None:
+    def restart_n1_alone(self) -> None:
         self.serf.factory.hosts = self.serf.hosts[:1]
         self.nodes.partition(["n1"])
         self.nodes.restart("n1")
         self.run_for(12.0)
+
+    def test_a_late_join_is_a_gap_for_readers_of_user_events_or_queries(self) -> None:
+        self.restart_n1_alone()
         since = self.get("/health").json["since"]
         self.nodes.heal()
         self.serf.join([self.nodes.agents["n2"].bind])
@@ -318,6 +324,14 @@ class AgentLossTests(EventCase):
         self.assertEqual(self.gaps_of(self.failures), [outage])
         self.assertEqual(self.get("/health").json["since"], since)
         self.assertEqual(self.get("/state").json["gaps"], 2)
+
+    def test_a_failover_from_a_lone_agent_is_not_a_join(self) -> None:
+        hosts = self.serf.hosts
+        self.restart_n1_alone()
+        self.serf.factory.hosts = hosts
+        self.run_for(10.0)
+        self.assertEqual(self.get("/state").json["node"], "n2")
+        self.assertEqual(self.reasons_of(self.purges), ["connection", "connection"])
 
     def send_from_n3(self, count: int) -> None:
         sender = Serf([self.nodes.agents["n3"].endpoint()], reactor=self.clock)
@@ -345,7 +359,7 @@ class AgentLossTests(EventCase):
         for _ in range(600):
             self.serf.event("other")
         self.run_for(5.0)
-        self.assertEqual([reason for reason, _ in self.gaps_of(self.purges)], ["connection"])
+        self.assertEqual(self.reasons_of(self.purges), ["connection"])
 
 
 class EventsTests(EventCase):
