@@ -353,6 +353,30 @@ class AgentLossTests(EventCase):
         self.assertEqual(self.gaps_of(self.failures), [])
         self.assertEqual(self.get("/state").json["gaps"], 1)
 
+    def test_the_gap_of_a_long_partition_begins_a_minute_before_a_member_failed(self) -> None:
+        self.run_for(100.0)
+        self.nodes.partition(["n1", "n2"])
+        self.send_from_n3(700)
+        self.run_for(200.0)
+        self.nodes.heal()
+        self.run_for(10.0)
+
+        records = {record["type"]: record for record in self.history()["records"]}
+        gap = records["gap"]
+        since_failure = (gap["time"] - records["member-failed"]["time"]) / 1000
+        self.assertApproximates(gap["seconds"], since_failure + 60, 3)
+
+    def test_the_gap_of_a_partition_that_fails_no_member_covers_the_last_minute(self) -> None:
+        self.nodes.failure_detection = 1000
+        self.run_for(100.0)
+        self.nodes.partition(["n1", "n2"])
+        self.send_from_n3(700)
+        self.nodes.heal()
+        self.run_for(10.0)
+
+        ((_, seconds),) = self.gaps_of(self.purges)
+        self.assertApproximates(seconds, 60, 3)
+
     def test_a_burst_with_which_readers_catch_up_is_not_another_gap(self) -> None:
         self.nodes.agents["n1"].drop_connections()
         self.run_for(2.0)
