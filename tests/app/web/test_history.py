@@ -386,6 +386,25 @@ class AgentLossTests(EventCase):
         self.assertEqual(self.reasons_of(self.purges), ["connection"])
 
 
+class ResyncTests(EventCase):
+    starts_monitor = False
+
+    def test_a_burst_is_a_gap_only_if_the_members_are_read_every_second(self) -> None:
+        for resync, reasons in (("auto", ["partition"]), (1, ["partition"]), (2, [])):
+            with case(resync):
+                app = self.make_app(resync=resync)
+                self.site = app.site
+                app.monitor.startService()
+                self.run_for(0.5)
+                client = self.start_request("/events?type=user:purge")
+                for _ in range(600):
+                    self.serf.event("other")
+                self.run_for(5.0)
+                app.monitor.stopService()
+                client.disconnect()
+                self.assertEqual([gap["reason"] for _, gap in client.events], reasons)
+
+
 class EventsTests(EventCase):
     def test_a_record_is_sent_as_json(self) -> None:
         client = self.subscribe()
