@@ -6,6 +6,7 @@ import json
 from functools import partial
 from unittest import mock
 
+from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
@@ -445,6 +446,44 @@ class ChangedTagsTests(CliCase):
         self.advance(1)
         self.failureResultOf(result, CancelledError)
         self.assert_only_web1_was_asked(command, not_asked=["web2"], skipped=["web3"])
+
+    def test_the_next_agent_supplies_the_tags_for_the_summary_after_a_lost_connection(self) -> None:
+        command = self.deploy()
+        self.replace_with_database("web3")
+        self.cluster.fail("n1")
+        self.assertEqual(command.exit_code(within=2), 1)
+        self.assert_only_web1_was_asked(command, not_asked=["web2"], skipped=["web3"])
+
+    def test_the_summary_remembers_a_change_that_the_next_agent_does_not_know(self) -> None:
+        self.hosts = [self.hosts[0], self.cluster.add("lone", join=False).endpoint()]
+        command = self.deploy()
+        self.replace_with_database("web3")
+        self.cluster.agents["web2"].handle_query("deploy", None)
+        self.answer.callback("ok")
+        self.advance(1)
+        self.cluster.fail("n1")
+        self.assertEqual(command.exit_code(within=2), 1)
+        self.assert_only_web1_was_asked(command, not_asked=[], skipped=["web3"])
+
+    def test_a_database_ignores_the_query_even_if_our_agent_still_lists_a_web_server(self) -> None:
+        command = self.deploy()
+        self.replace_with_database("web2")
+        all_members = RPCSession._members_in_random_order
+
+        def outdated_members(session: RPCSession) -> list[Member]:
+            return [replace(member, _tags={"role": "web"}) for member in all_members(session)]
+
+        self.patch(RPCSession, "_members_in_random_order", outdated_members)
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=22), 3)
+        self.assertEqual(self.asked, ["web1"])
+        self.assertEqual(command.json["unknown"], ["web2"])
+
+    def test_a_pattern_that_only_python_understands_works_in_a_rollout(self) -> None:
+        command = self.deploy("role=(?!db).+")
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=2), 0)
+        self.assertEqual(self.asked, ["web1", "web2", "web3"])
 
     def test_a_frozen_agent_delays_the_summary_by_only_a_second(self) -> None:
         command = self.deploy()

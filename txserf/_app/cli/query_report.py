@@ -108,17 +108,17 @@ class QueryReport:
         }
 
     def by_outcome(
-        self, names: Sequence[str], down: Sequence[str], unselected: set[str]
+        self, names: Sequence[str], down: Sequence[str], matches: Mapping[str, bool]
     ) -> dict[str, list[str]]:
-        """Group a rollout's members. It skips those that were *down*, or are *unselected* now."""
+        """Group a rollout's members by outcome. *matches* says whose tags are still selected."""
         asked = set(self.asked)
         waiting = [name for name in names if name not in asked]
         return {
             "succeeded": [name for name in names if name in self.answers],
             "failed": [name for name in names if name in self.errors or name in self._down],
             "unknown": self._unknown,
-            "not_asked": [name for name in waiting if name not in unselected],
-            "skipped": [*down, *(name for name in waiting if name in unselected)],
+            "not_asked": [name for name in waiting if matches[name]],
+            "skipped": [*down, *(name for name in waiting if not matches[name])],
         }
 
     def problems(self) -> list[str]:
