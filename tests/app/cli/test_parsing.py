@@ -332,8 +332,8 @@ class ClusterProfileTests(CommandLineCase):
                 self.assertEqual(
                     self.usage_error("run", "-c", config, *options),
                     f"{config} has its own RPC key, but $TXSERF_CLUSTER is set; "
-                    "unset it, or pass --cluster staging if the file is for that cluster; "
-                    "see 'txserf run --help'",
+                    "unset the variable, or pass --cluster staging if the file is for that cluster"
+                    "; see 'txserf run --help'",
                 )
 
     def test_a_configuration_with_a_key_runs_unless_only_the_variable_would_choose(self) -> None:

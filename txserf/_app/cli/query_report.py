@@ -110,7 +110,7 @@ class QueryReport:
     def by_outcome(
         self, names: Sequence[str], down: Sequence[str], matches: Mapping[str, bool]
     ) -> dict[str, list[str]]:
-        """Group a rollout's members by outcome. *matches* says whose tags are still selected."""
+        """Group a rollout's members by outcome. *matches* says who still matches the selector."""
         asked = set(self.asked)
         waiting = [name for name in names if name not in asked]
         return {
