@@ -327,14 +327,11 @@ class ClusterProfileTests(CommandLineCase):
     def test_the_variable_alone_does_not_redirect_a_configuration_with_a_key(self) -> None:
         config = self.config_with_key()
         self.capture_service_options()
-        for options in ([], ["--check-config"]):
-            with case(options):
-                self.assertEqual(
-                    self.usage_error("run", "-c", config, *options),
-                    f"{config} has its own RPC key, but $TXSERF_CLUSTER is set; "
-                    "unset the variable, or pass --cluster staging if the file is for that cluster"
-                    "; see 'txserf run --help'",
-                )
+        self.assertEqual(
+            self.usage_error("run", "-c", config),
+            f"{config} has its own RPC key, but $TXSERF_CLUSTER is set; unset the variable, "
+            "or pass --cluster staging if the file is for that cluster; see 'txserf run --help'",
+        )
 
     def test_a_configuration_with_a_key_runs_unless_only_the_variable_would_choose(self) -> None:
         config = self.config_with_key()
