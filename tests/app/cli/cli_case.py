@@ -94,10 +94,10 @@ class CliCase(SynchronousTestCase):
         steps = [0.05] * round(seconds / 0.05)
         self.clock.pump([0.0, *steps, 0.0])
 
-    def cut_off(self, name: str) -> None:
-        """Let a member miss queries while it still counts as alive."""
+    def cut_off(self, *names: str) -> None:
+        """Let members miss queries while they still count as alive."""
         self.cluster.failure_detection = 1000
-        self.cluster.partition([name])
+        self.cluster.partition(names)
 
     def set_stdin(self, data: bytes) -> None:
         self.patch(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))

@@ -48,6 +48,11 @@ class LongMessageTests(CliCase):
         self.assertEqual(command.exit_code(within=15), 3)
         self.assertIn(f"not asked: {', '.join(NAMES[1:])}\n", command.errors)
 
+    def test_a_query_reports_all_names_that_its_other_selectors_exclude(self) -> None:
+        command = self.start("query", "load", "n1", *NAMES, "role!=web")
+        command.exit_code(within=15)
+        self.assertIn(f"skipping {', '.join(NAMES)}, which", command.errors)
+
     def test_jsonl_has_all_missing_names(self) -> None:
         command = self.start("query", "load", "role=web", "-o", "jsonl")
         self.assertEqual(command.exit_code(within=15), 3)

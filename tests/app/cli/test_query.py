@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from functools import partial
+from typing import Any
 from unittest import mock
 
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
 from tests.helpers.loop_cases import case
@@ -19,6 +21,17 @@ from txserf.embedded._rpc import RPCSession
 
 def answer_load(query: QueryEvent) -> bytes:
     return b"0.31"
+
+
+def keep_listing(test: CliCase, name: str, **outdated: Any) -> None:
+    """Let the agents list a member with outdated fields, as if gossip had missed them."""
+    all_members = RPCSession._members_in_random_order
+
+    def outdated_members(session: RPCSession) -> list[Member]:
+        members = all_members(session)
+        return [replace(each, **outdated) if each.name == name else each for each in members]
+
+    test.patch(RPCSession, "_members_in_random_order", outdated_members)
 
 
 class QueryTests(CliCase):
@@ -60,28 +73,6 @@ class QueryTests(CliCase):
         self.assertEqual(command.exit_code(within=0.5), 3)
         self.assertEqual(command.errors, "txserf: 3 of 5 answered\n")
 
-    def test_selected_members_that_are_down_are_named_only_if_too_few_answer(self) -> None:
-        self.hosts = self.hosts[:1]
-        self.add_handlers("n1")
-        self.cluster.add("web1")
-        self.advance(3)
-        self.cluster.leave("n2")
-        self.cluster.fail("n3")
-        self.cluster.fail("web1")
-        self.advance(15)
-
-        command = self.start("query", "load", "n.", "--expect", "3")
-        self.assertEqual(command.exit_code(within=0.5), 3)
-        self.assertEqual(
-            command.errors, "txserf: 1 of 3 answered; selected members that are down: n2, n3\n"
-        )
-
-        for expect in ("all", "1"):
-            with case(expect):
-                command = self.start("query", "load", "n.", "--expect", expect, "-o", "table")
-                self.assertEqual(command.exit_code(within=0.5), 0)
-                self.assertEqual(command.errors, "txserf: 1 of 1 answered\n")
-
     def test_selected_members_that_are_down_are_also_named_if_no_other_is_selected(self) -> None:
         self.cluster.add("web1", {"role": "web"})
         self.advance(3)
@@ -113,6 +104,7 @@ class QueryTests(CliCase):
                 "answers": {"n1": "0.31", "n3": "0.31"},
                 "errors": {},
                 "missing": ["n2"],
+                "down": [],
             },
         )
 
@@ -246,6 +238,110 @@ class QueryTests(CliCase):
                 self.assertEqual(command.errors, "txserf: 2 of 3 succeeded; n1 failed\n")
 
 
+class DownMembersTests(CliCase):
+    """``n1`` answers, ``n2`` has left, and ``n3`` and ``web1`` have failed."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.hosts = self.hosts[:1]
+        self.cluster.agents["n1"].handle_query("load", answer_load)
+        self.cluster.add("web1")
+        self.advance(3)
+        self.cluster.leave("n2")
+        self.cluster.fail("n3")
+        self.cluster.fail("web1")
+        self.advance(15)
+
+    def test_all_selected_members_that_are_down_are_named_if_too_few_answer(self) -> None:
+        command = self.start("query", "load", "n.", "--expect", "3")
+        self.assertEqual(command.exit_code(within=0.5), 3)
+        self.assertEqual(
+            command.errors, "txserf: 1 of 3 answered; selected members that are down: n2, n3\n"
+        )
+
+    def test_a_success_names_the_selected_members_that_have_failed(self) -> None:
+        for format in ("table", "text", "json", "jsonl", "names"):
+            with case(format):
+                command = self.start("query", "load", "n.", "-o", format)
+                self.assertEqual(command.exit_code(within=0.5), 0)
+                self.assertEqual(
+                    command.errors, "txserf: 1 of 1 answered; selected members that are down: n3\n"
+                )
+
+    def test_a_leave_a_number_of_answers_and_the_selector_alive_cause_no_message(self) -> None:
+        for words in (["n[12]"], ["--expect", "1"], ["--expect", "0"], ["alive"]):
+            with case(words):
+                self.run_command("query", "load", *words, within=0.5)
+                command = self.start("query", "load", *words, "-o", "table")
+                self.assertEqual(command.exit_code(within=0.5), 0)
+                self.assertEqual(command.errors, "txserf: 1 of 1 answered\n")
+
+    def test_json_lists_all_selected_members_that_are_down(self) -> None:
+        for expect in ("all", "1"):
+            with case(expect):
+                command = self.start("query", "load", "n.", "--expect", expect, "-o", "json")
+                self.assertEqual(command.exit_code(within=0.5), 0)
+                self.assertEqual(command.json["down"], ["n2", "n3"])
+
+    def test_the_summary_of_jsonl_lists_them_too(self) -> None:
+        command = self.start("query", "unhandled", "n.", "-o", "jsonl")
+        self.assertEqual(command.exit_code(within=10), 3)
+        self.assertEqual(command.json["down"], ["n2", "n3"])
+
+    def test_a_member_that_answers_is_not_down_although_it_is_listed_as_failed(self) -> None:
+        self.cluster.add("n4").handle_query("load", answer_load)
+        self.advance(3)
+        keep_listing(self, "n4", status="failed")
+        slow_answer = deferLater(self.clock, 1, lambda: "0.31")  # the answer of n1 ends the query
+        self.cluster.agents["n1"].handle_query("load", lambda _: slow_answer)
+        command = self.start("query", "load", "-o", "json")
+        self.assertEqual(command.exit_code(within=10), 0)
+        self.assertCountEqual(command.json["answers"], ["n1", "n4"])
+        self.assertEqual(command.json["down"], ["n2", "n3", "web1"])
+
+
+class ExcludedNamesTests(CliCase):
+    """``web1`` and ``web2`` are web servers, and ``n1`` to ``n3`` are not."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        for name in ("web1", "web2"):
+            self.cluster.add(name, {"role": "web"})
+        for agent in self.cluster.agents.values():
+            agent.handle_query("load", answer_load)
+        self.advance(3)
+
+    def test_every_named_member_that_another_selector_excludes_is_named_once(self) -> None:
+        self.cluster.fail("n3")
+        self.advance(15)
+        for words, excluded in (
+            (["n2", "n3", "n2", "role=web"], "n2, n3"),
+            (["web2", "name!=web2"], "web2"),
+            (["n3", "alive"], "n3"),
+        ):
+            with case(words):
+                command = self.start("query", "load", "web1", *words, "-o", "names")
+                self.assertEqual(command.exit_code(within=0.5), 0)
+                self.assertEqual(command.lines, ["web1"])
+                message = f"txserf: skipping {excluded}, which your other selectors exclude\n"
+                self.assertEqual(command.errors, message)
+
+    def test_a_member_that_only_matches_a_pattern_is_excluded_without_a_message(self) -> None:
+        self.run_command("query", "load", "web1", "n.", "role=web", within=0.5)
+
+    def test_a_rollout_also_lists_the_excluded_member_as_skipped(self) -> None:
+        command = self.start("query", "load", "n2", "web1", "role=web", "--batch=1", "-o", "json")
+        self.assertEqual(command.exit_code(within=1), 0)
+        self.assertEqual(command.json["skipped"], ["n2"])
+        self.assertEqual(
+            command.errors,
+            "txserf: skipping n2, which your other selectors exclude\n"
+            "txserf: batch 1 of 1: web1\n"
+            "txserf: succeeded: web1\n"
+            "txserf: skipped: n2\n",
+        )
+
+
 class BatchTests(CliCase):
     def deploy(self, **answers: str | None) -> StartedCommand:
         """Start a deploy on five members, which answer ``ok`` unless *answers* says otherwise."""
@@ -353,8 +449,8 @@ class BatchTests(CliCase):
                 self.assertEqual(command.exit_code(within=0.2), 2)
 
 
-class ChangedTagsTests(CliCase):
-    def deploy(self, *words: str) -> StartedCommand:
+class RolloutCase(CliCase):
+    def deploy(self, *words: str, batch: int = 1) -> StartedCommand:
         """Start a deploy on three web servers. The answer of web1 waits for ``self.answer``."""
         self.asked: list[str] = []
         self.answer: Deferred[str] = Deferred()
@@ -364,13 +460,16 @@ class ChangedTagsTests(CliCase):
             return self.answer if name == "web1" else "ok"
 
         for name in ("web1", "web2", "web3"):
-            self.cluster.add(name, {"role": "web"}).handle_query("deploy", partial(handle, name))
+            agent = self.cluster.add(name, {"role": "web", "zone": "a"})
+            agent.handle_query("deploy", partial(handle, name))
         self.advance(3)
-        options = ["--batch=1", "--timeout=20", "--output=json"]
+        options = [f"--batch={batch}", "--timeout=20", "--output=json"]
         command = self.start("query", "deploy", "role=web", *words, *options)
         self.advance(1)
         return command
 
+
+class ChangedTagsTests(RolloutCase):
     def replace_with_database(self, name: str) -> None:
         self.cluster.restart(name, {"role": "db"})
         self.advance(1)
@@ -395,6 +494,14 @@ class ChangedTagsTests(CliCase):
             "txserf: skipped: web2\n"
             "txserf: stopped before batch 2 of 3; no longer selected: web2\n",
         )
+
+    def test_every_member_of_a_batch_is_checked_again(self) -> None:
+        self.cluster.add("web0", {"role": "web"}).handle_query("deploy", lambda query: "ok")
+        command = self.deploy(batch=2)
+        self.replace_with_database("web3")
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assert_only_web1_was_asked(command, not_asked=["web2"], skipped=["web3"])
 
     def test_a_rollout_continues_up_to_a_server_that_was_drained(self) -> None:
         command = self.deploy("drain!=yes")
@@ -421,6 +528,16 @@ class ChangedTagsTests(CliCase):
         self.answer.callback("ok")
         self.assertEqual(command.exit_code(within=22), 3)
         self.assertEqual(command.json["failed"], ["web2"])
+        self.assert_only_web1_was_asked(command, not_asked=["web3"], skipped=[])
+
+    def test_a_member_that_was_pruned_is_asked_and_does_not_answer(self) -> None:
+        command = self.deploy()
+        self.cluster.fail("web2")
+        self.advance(10)
+        self.run_command("force-leave", "web2", "--prune", within=5)
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=22), 3)
+        self.assertEqual(command.json["unknown"], ["web2"])
         self.assert_only_web1_was_asked(command, not_asked=["web3"], skipped=[])
 
     def test_a_database_is_also_skipped_if_it_has_failed_because_it_may_be_frozen(self) -> None:
@@ -465,19 +582,28 @@ class ChangedTagsTests(CliCase):
         self.assertEqual(command.exit_code(within=2), 1)
         self.assert_only_web1_was_asked(command, not_asked=[], skipped=["web3"])
 
-    def test_a_database_ignores_the_query_even_if_our_agent_still_lists_a_web_server(self) -> None:
-        command = self.deploy()
-        self.replace_with_database("web2")
-        all_members = RPCSession._members_in_random_order
-
-        def outdated_members(session: RPCSession) -> list[Member]:
-            return [replace(member, _tags={"role": "web"}) for member in all_members(session)]
-
-        self.patch(RPCSession, "_members_in_random_order", outdated_members)
+    def assert_web2_ignores_the_query_with(self, tags: dict[str, str]) -> None:
+        command = self.deploy("zone=a")
+        keep_listing(self, "web2", _tags={"role": "web", "zone": "a"})
+        self.cluster.restart("web2", tags)
+        self.advance(1)
         self.answer.callback("ok")
         self.assertEqual(command.exit_code(within=22), 3)
         self.assertEqual(self.asked, ["web1"])
         self.assertEqual(command.json["unknown"], ["web2"])
+
+    def test_a_database_ignores_the_query_even_if_our_agent_still_lists_a_web_server(self) -> None:
+        self.assert_web2_ignores_the_query_with({"role": "db", "zone": "a"})
+
+    def test_a_server_also_ignores_the_query_if_only_the_second_tag_has_changed(self) -> None:
+        self.assert_web2_ignores_the_query_with({"role": "web", "zone": "b"})
+
+    def test_a_rollout_reaches_every_value_of_a_tag_and_reads_it_as_a_pattern(self) -> None:
+        self.cluster.add("db1", {"role": "db"}).handle_query("deploy", lambda query: "ok")
+        command = self.deploy("role=d.")
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=2), 0)
+        self.assertEqual(command.json["succeeded"], ["db1", "web1", "web2", "web3"])
 
     def test_a_pattern_that_only_python_understands_works_in_a_rollout(self) -> None:
         command = self.deploy("role=(?!db).+")
@@ -493,6 +619,70 @@ class ChangedTagsTests(CliCase):
         self.assert_only_web1_was_asked(command, not_asked=["web2", "web3"], skipped=[])
         self.advance(2)
         self.failureResultOf(result, CancelledError)
+
+
+class NewcomerTests(RolloutCase):
+    def assert_groups(self, command: StartedCommand, **expected: list[str]) -> None:
+        """Compare the groups of the summary that are not empty."""
+        outcomes = ("succeeded", "failed", "unknown", "not_asked", "skipped")
+        groups = {outcome: command.json[outcome] for outcome in outcomes if command.json[outcome]}
+        self.assertEqual(groups, expected)
+
+    def test_a_server_that_joins_or_is_undrained_is_not_asked_even_after_a_success(self) -> None:
+        self.cluster.add("drained", {"role": "web", "drain": "yes"})
+        command = self.deploy("drain!=yes")
+        self.cluster.restart("drained", {"role": "web"})
+        self.cluster.add("new", {"role": "web"})
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=2), 0)
+        self.assert_groups(
+            command, succeeded=["web1", "web2", "web3"], not_asked=["drained", "new"]
+        )
+        self.assertIn("txserf: not asked: drained, new\n", command.errors)
+
+    def test_a_server_that_joins_during_the_last_batch_is_listed(self) -> None:
+        command = self.deploy(batch=3)
+        self.cluster.add("new", {"role": "web"})
+        self.advance(1)
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 0)
+        self.assertEqual(command.json["not_asked"], ["new"])
+
+    def test_a_stopped_rollout_lists_only_the_newcomers_that_match_and_are_alive(self) -> None:
+        command = self.deploy()
+        for name, role in (("new", "web"), ("dead", "web"), ("db1", "db")):
+            self.cluster.add(name, {"role": role})
+        self.advance(1)
+        self.cluster.fail("dead")
+        self.advance(10)
+        self.answer.callback("txserf-error: disk full")
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assert_groups(command, failed=["web1"], not_asked=["web2", "web3", "new"])
+
+    def test_a_member_that_was_skipped_at_the_start_stays_only_in_that_group(self) -> None:
+        self.cluster.add("web4", {"role": "web"})
+        self.advance(3)
+        self.cluster.fail("web4")
+        self.advance(15)
+        command = self.deploy("web[14]", "n2")
+        self.cluster.recover("web4")
+        self.cluster.restart("n2", {"role": "web"})
+        self.advance(3)
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 0)
+        self.assert_groups(command, succeeded=["web1"], skipped=["web4", "n2"])
+
+    def test_the_summary_remembers_a_newcomer_after_the_loss_of_the_only_agent(self) -> None:
+        self.hosts = self.hosts[:1]
+        command = self.deploy()
+        self.cluster.add("new", {"role": "web"})
+        self.cluster.agents["web2"].handle_query("deploy", None)
+        self.advance(1)
+        self.answer.callback("ok")
+        self.advance(1)
+        self.cluster.fail("n1")
+        self.assertEqual(command.exit_code(within=3), 1)
+        self.assert_groups(command, succeeded=["web1"], unknown=["web2"], not_asked=["web3", "new"])
 
 
 class RetryTests(CliCase):
@@ -563,6 +753,33 @@ class RetryTests(CliCase):
         self.cluster.restart("n2", {"role": "db"})
         self.assert_no_retry(command)
         self.assertEqual(command.json["unknown"], ["n2"])
+
+    def test_there_is_no_retry_if_only_some_missing_members_are_still_selected(self) -> None:
+        self.cut_off("n2", "n3")
+        command = self.start("query", "deploy", "n2", "n3", "role!=db", "--batch=2", "--retry")
+        self.advance(1)
+        self.cluster.heal()
+        self.cluster.restart("n3", {"role": "db"})
+        self.assertEqual(command.exit_code(within=50), 3)
+        self.assertIn("no answer from n2 and n3 (never acknowledged)", command.errors)
+        self.assertNotIn("again", command.errors)
+
+    def test_a_member_that_is_selected_by_its_name_and_role_is_asked_again(self) -> None:
+        self.cluster.restart("n2", {"role": "web"})
+        self.advance(1)
+        command = self.deploy_that_misses_n2("--retry", "n2", "role=web")
+        self.cluster.heal()
+        self.assertEqual(command.exit_code(within=22), 0)
+        self.assertEqual(self.asked, ["n2"])
+
+    def test_a_database_ignores_the_retry_even_if_our_agent_still_lists_a_web_server(self) -> None:
+        self.cluster.restart("n2", {"role": "db"})
+        keep_listing(self, "n2", _tags={"role": "web"})
+        command = self.deploy_that_misses_n2("--retry", "role=web")
+        self.cluster.heal()
+        self.assertEqual(command.exit_code(within=50), 3)
+        self.assertIn("asking n2 again", command.errors)
+        self.assertEqual(self.asked, [])
 
     def test_retry_without_batch_is_a_usage_error(self) -> None:
         command = self.start("query", "deploy", "--retry")

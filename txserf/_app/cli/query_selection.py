@@ -1,0 +1,79 @@
+"""Whom ``txserf query`` asks, and whom it leaves out."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import attrs
+
+from txserf._app.cli.commands.decorator import IncompleteResult
+from txserf._app.cli.context import CommandContext
+from txserf._app.cli.query_report import describe_down
+from txserf._app.cli.selector import Selector, escape_names, suggest_escaping
+from txserf._core.rpc.model import Member
+from txserf._support.text import printable, short_list
+
+
+@attrs.frozen
+class Selection:
+    """What the selector means at the start of a query. No member is in two lists."""
+
+    selector: Selector
+    recipients: list[Member]  # selected, and either alive or named exactly
+    down: list[Member]  # the other selected members
+    excluded: list[str]  # exact names whose members another word excludes
+
+
+async def choose_recipients(context: CommandContext, name: str, words: Sequence[str]) -> Selection:
+    """
+    Select the members for the query *name*, and tell the user which named ones are excluded.
+
+    :raises IncompleteResult: if no selected member is alive, or if a name matches no member.
+    """
+    as_typed = Selector(words, default_status="alive")  # reports a mistake before we connect
+    await context.choose_agent(as_typed.names)
+    members = await context.serf.members()
+    # Unlike `as_typed`, this also selects members that are down, and reads "web.1" literally.
+    selector = Selector(escape_names(words, members))
+
+    selected = selector.filter(members)
+    named = [word for word in dict.fromkeys(as_typed.names) if word in names_of(members)]
+    recipients = [each for each in selected if each.status == "alive" or each.name in named]
+    down = [each for each in selected if each.status != "alive" and each.name not in named]
+    excluded = [word for word in named if word not in names_of(selected)]
+    selection = Selection(selector, recipients, down, excluded)
+
+    if reason := _why_not_to_send(selection, as_typed, members):
+        raise IncompleteResult(f"query {name}: {reason}")
+    if excluded:
+        context.log.write(f"skipping {', '.join(excluded)}, which your other selectors exclude")
+    return selection
+
+
+def _why_not_to_send(selection: Selection, as_typed: Selector, members: list[Member]) -> str | None:
+    unknown_names = selection.selector.unknown_names(members)
+    if not any(member.status == "alive" for member in selection.recipients):
+        # Send nothing, because a failed member may only be frozen, and would run the query later.
+        if named := describe_down({member.name: member.status for member in selection.recipients}):
+            return f"cannot ask {', '.join(named)}; nothing was sent"
+
+        reason = as_typed.explain_no_match([each for each in members if each.status == "alive"])
+        if unknown_names:
+            reason += "; use --payload to send data"
+        return reason + mention_down(selection.down)
+
+    # Such a word is a typo, a payload, or another tool's syntax, so the query is not as intended.
+    if mistakes := unknown_names + selection.selector.unknown_excluded_names(members):
+        names = printable(short_list(mistakes))
+        return f"no member is named {names}; nothing was sent{suggest_escaping(mistakes, members)}"
+    return None
+
+
+def mention_down(members: list[Member]) -> str:
+    """Return the end of a message that names these members, or nothing if there are none."""
+    # They are not "skipped": a query that is sent by tags reaches a frozen member when it wakes.
+    return f"; selected members that are down: {short_list(names_of(members))}" if members else ""
+
+
+def names_of(members: list[Member]) -> list[str]:
+    return [member.name for member in members]
