@@ -10,7 +10,7 @@ from unittest import mock
 
 from twisted.application.internet import ClientService
 from twisted.internet.address import HostnameAddress, IPv4Address, IPv6Address, UNIXAddress
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.logger import LogLevel, formatEvent
 
@@ -20,6 +20,7 @@ from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host
+from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.session.session import Session
 from txserf.errors import (
     AuthenticationError,
@@ -147,6 +148,19 @@ class BackoffTests(FactoryCase):
         self.a.accept_and_handshake()
         self.successResultOf(factory.when_connected()).close()
         self.assertEqual(repr(factory), "<SerfClientFactory: a, not trying>")
+
+    def test_an_errback_can_start_a_factory_that_has_given_up_and_wait_again(self) -> None:
+        factory = self.make_factory([self.a])
+        factory.maxRetries = 0
+
+        def connect(_: object = None) -> Deferred[SerfProtocol]:
+            factory.start()
+            return factory.when_connected()
+
+        connected = connect().addErrback(connect)
+        self.a.refuse()
+        self.a.accept_and_handshake()
+        self.assertIs(self.successResultOf(connected), factory.open_connection)
 
     def test_without_retries_start_connects_again_after_a_close(self) -> None:
         factory = self.make_factory([self.a])
