@@ -229,6 +229,15 @@ class AbortTests(RouterCase):
         self.assertEqual(self.received_names(), [])
         self.assert_logged("events dropped: 1")
 
+    def test_the_events_that_still_wait_are_counted_as_dropped(self) -> None:
+        self.router.user_event()(lambda event: Deferred())
+        service = self.bind(drain_timeout=1.0)
+
+        self.send("running", "waiting", "also waiting")
+        service.stopService()
+        self.advance(1.1)
+        self.assertEqual(service.dropped, 2)
+
     def test_a_handler_that_the_stop_cancels_is_reported(self) -> None:
         self.router.query("deploy")(lambda query: Deferred())
         service = self.bind(report_status=True, drain_timeout=1)
