@@ -347,7 +347,7 @@ class ClusterProfileTests(CommandLineCase):
 
     def test_the_variable_chooses_the_agent_of_a_configuration_without_a_key(self) -> None:
         config = self.config_with_key()
-        Path(config).write_text("")
+        Path(config).write_text("concurrency = 2")
         captured = self.capture_service_options()
         self.run_main("run", "-c", config)
         self.assertEqual(captured[0]["agent"], "s")
