@@ -99,6 +99,20 @@ class MemberTests(ModelCase):
         self.assertEqual(eval(repr(member)), member)
         self.assertIn("'127.0.0.1'", repr(member))
 
+    def test_every_field_was_considered_for_injection_and_for_its_size(self) -> None:
+        considered = (
+            "name port status _addr _tags "
+            "_protocol_min _protocol_max _protocol_cur _delegate_min _delegate_max _delegate_cur"
+        )
+        self.assertEqual(
+            set(Member.__struct_fields__),
+            set(considered.split()),
+            "other nodes choose the values of a member. If a new field contains text or bytes, "
+            "check it in _is_safe() in txserf/_cluster/templates/renderer.py, which guards "
+            "templates against injection, and count it in is_oversized() in "
+            "txserf/_core/rpc/decoders.py, which limits the size. Then list the field in this test",
+        )
+
     def test_versions_are_the_lowest_the_highest_and_the_current_one(self) -> None:
         record = {"ProtocolMin": 1, "ProtocolMax": 2, "ProtocolCur": 3}
         record |= {"DelegateMin": 4, "DelegateMax": 5, "DelegateCur": 6}
