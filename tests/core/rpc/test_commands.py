@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import inspect
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
@@ -11,14 +12,16 @@ import msgpack
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+import txserf
 from tests.helpers.command_arguments import REQUIRED
 from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given, settings
-from txserf._core.rpc import arguments, codec, commands
+from txserf._core.rpc import arguments, codec, commands, decoders, model
 from txserf._core.rpc.arguments import Kind
 from txserf._core.rpc.commands import Command
 from txserf._core.rpc.model import KeyReply
 from txserf.embedded._re2 import compile_pattern
+from txserf.embedded._rpc import RPCSession
 from txserf.errors import (
     InvalidRequest,
     JoinError,
@@ -128,6 +131,28 @@ class TableTests(SynchronousTestCase):
             "get-coordinate"
         )
         self.assertEqual(read_only, expected.split())
+
+    def test_the_embedded_agent_answers_every_command(self) -> None:
+        for command in commands.TABLE:
+            if command.error is KeyringError:  # the key commands share one method
+                continue
+            method = "do_" + command.name.replace("-", "_")
+            advice = f"add {method}() to RPCSession in txserf/embedded/_rpc.py"
+            self.assertTrue(hasattr(RPCSession, method), advice)
+
+    def test_every_result_class_is_exported(self) -> None:
+        results = {
+            name: value
+            for module in (model, decoders)
+            for name, value in inspect.getmembers(module, inspect.isclass)
+            if value.__module__ == module.__name__ and not name.startswith("_")
+        }
+        del results["Tags"]  # programs know it only as a Mapping
+
+        for name, result in results.items():
+            advice = f"add {name} to the imports, _LAZY_NAMES and __all__ in txserf/__init__.py"
+            self.assertIn(name, txserf.__all__, advice)
+            self.assertIs(getattr(txserf, name, None), result, advice)
 
 
 class ArgumentTests(SynchronousTestCase):
