@@ -290,12 +290,14 @@ class DownMembersTests(CliCase):
 
     def test_a_member_that_answers_is_not_down_although_it_is_listed_as_failed(self) -> None:
         self.cluster.add("n4").handle_query("load", answer_load)
+        self.cluster.add("n5").handle_query("load", lambda query: "txserf-error: disk full")
         self.advance(3)
         keep_listing(self, "n4", status="failed")
+        keep_listing(self, "n5", status="failed")
         slow_answer = deferLater(self.clock, 1, lambda: "0.31")  # the answer of n1 ends the query
         self.cluster.agents["n1"].handle_query("load", lambda _: slow_answer)
         command = self.start("query", "load", "-o", "json")
-        self.assertEqual(command.exit_code(within=10), 0)
+        self.assertEqual(command.exit_code(within=10), 3)
         self.assertCountEqual(command.json["answers"], ["n1", "n4"])
         self.assertEqual(command.json["down"], ["n2", "n3", "web1"])
 
@@ -495,13 +497,14 @@ class ChangedTagsTests(RolloutCase):
             "txserf: stopped before batch 2 of 3; no longer selected: web2\n",
         )
 
-    def test_every_member_of_a_batch_is_checked_again(self) -> None:
-        self.cluster.add("web0", {"role": "web"}).handle_query("deploy", lambda query: "ok")
-        command = self.deploy(batch=2)
+    def test_a_rollout_also_stops_for_a_member_in_the_middle_of_a_batch(self) -> None:
+        for name in ("app1", "app2", "web4"):
+            self.cluster.add(name, {"role": "web"}).handle_query("deploy", lambda query: "ok")
+        command = self.deploy(batch=3)
         self.replace_with_database("web3")
         self.answer.callback("ok")
         self.assertEqual(command.exit_code(within=1), 3)
-        self.assert_only_web1_was_asked(command, not_asked=["web2"], skipped=["web3"])
+        self.assert_only_web1_was_asked(command, not_asked=["web2", "web4"], skipped=["web3"])
 
     def test_a_rollout_continues_up_to_a_server_that_was_drained(self) -> None:
         command = self.deploy("drain!=yes")
