@@ -404,6 +404,48 @@ def test_the_documented_handlers_use_a_thread_and_write_a_json_log(
     assert "worker thread" not in service.output
 
 
+_READ_VIEW_IN_BLOCK = """
+from twisted.internet.defer import Deferred
+from twisted.internet.task import react
+import txserf
+
+router = txserf.Router()
+{handler}
+
+async def main(reactor):
+    global view
+    async with txserf.Serf() as serf:
+        {opening}
+            await Deferred()
+
+react(main)
+"""
+
+
+def test_the_documented_handler_finds_its_event_in_the_view(
+    tmp_path: Path, two_agents: list[Agent]
+) -> None:
+    module = documented_program("docs/handlers.rst", "def start_view")
+    handler = module[module.index("@router") :]
+    page = (DOCS / "handlers.rst").read_text()
+    (opening,) = re.findall("``(async with txserf.ClusterView.*?)``", page)
+    (tmp_path / "ops.py").write_text(PRELUDE + module)
+    block = PRELUDE + _READ_VIEW_IN_BLOCK.format(handler=handler, opening=opening)
+
+    n1, n2 = two_agents
+    run = partial(run_program, sys.executable, folder=tmp_path, agents=[n1])
+    with (
+        run("-um", "txserf", "run", "--app=ops:router", log="service") as service,
+        run("-uc", block, log="program") as program,
+    ):
+        for each in (service, program):
+            each.wait_for_output("join ['n1', 'n2']")
+        n2.serf("leave")
+        for each in (service, program):
+            each.wait_for_output("leave ['n1']")
+            assert each.terminate() == 0
+
+
 @pytest.mark.subprocess
 def test_the_test_of_the_readme_passes_with_trial(tmp_path: Path) -> None:
     (tmp_path / "test_failover.py").write_text(readme_program("TestCase"))
