@@ -50,7 +50,7 @@ class LongMessageTests(CliCase):
 
     def test_a_query_reports_all_names_that_its_other_selectors_exclude(self) -> None:
         command = self.start("query", "load", "n1", *NAMES, "role!=web")
-        command.exit_code(within=15)
+        self.assertEqual(command.exit_code(within=15), 3)  # n1 has no handler
         self.assertIn(f"skipping {', '.join(NAMES)}, which", command.errors)
 
     def test_jsonl_has_all_missing_names(self) -> None:

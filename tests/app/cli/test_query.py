@@ -268,10 +268,9 @@ class DownMembersTests(CliCase):
                     command.errors, "txserf: 1 of 1 answered; selected members that are down: n3\n"
                 )
 
-    def test_a_leave_a_number_of_answers_and_the_selector_alive_cause_no_message(self) -> None:
+    def test_nobody_is_named_after_a_leave_or_with_expect_or_with_the_selector_alive(self) -> None:
         for words in (["n[12]"], ["--expect", "1"], ["--expect", "0"], ["alive"]):
             with case(words):
-                self.run_command("query", "load", *words, within=0.5)
                 command = self.start("query", "load", *words, "-o", "table")
                 self.assertEqual(command.exit_code(within=0.5), 0)
                 self.assertEqual(command.errors, "txserf: 1 of 1 answered\n")
@@ -283,7 +282,7 @@ class DownMembersTests(CliCase):
                 self.assertEqual(command.exit_code(within=0.5), 0)
                 self.assertEqual(command.json["down"], ["n2", "n3"])
 
-    def test_the_summary_of_jsonl_lists_them_too(self) -> None:
+    def test_the_summary_of_jsonl_also_lists_the_members_that_are_down(self) -> None:
         command = self.start("query", "unhandled", "n.", "-o", "jsonl")
         self.assertEqual(command.exit_code(within=10), 3)
         self.assertEqual(command.json["down"], ["n2", "n3"])
@@ -329,7 +328,9 @@ class ExcludedNamesTests(CliCase):
                 self.assertEqual(command.errors, message)
 
     def test_a_member_that_only_matches_a_pattern_is_excluded_without_a_message(self) -> None:
-        self.run_command("query", "load", "web1", "n.", "role=web", within=0.5)
+        command = self.start("query", "load", "web1", "n.", "role=web", "-o", "names")
+        self.assertEqual(command.exit_code(within=0.5), 0)
+        self.assertEqual((command.lines, command.errors), (["web1"], ""))
 
     def test_a_rollout_also_lists_the_excluded_member_as_skipped(self) -> None:
         command = self.start("query", "load", "n2", "web1", "role=web", "--batch=1", "-o", "json")
@@ -631,7 +632,7 @@ class NewcomerTests(RolloutCase):
         groups = {outcome: command.json[outcome] for outcome in outcomes if command.json[outcome]}
         self.assertEqual(groups, expected)
 
-    def test_a_server_that_joins_or_is_undrained_is_not_asked_even_after_a_success(self) -> None:
+    def test_a_server_that_joins_or_is_undrained_is_listed_even_after_a_success(self) -> None:
         self.cluster.add("drained", {"role": "web", "drain": "yes"})
         command = self.deploy("drain!=yes")
         self.cluster.restart("drained", {"role": "web"})
@@ -690,7 +691,7 @@ class NewcomerTests(RolloutCase):
 
 class RetryTests(CliCase):
     def deploy_that_misses_n2(self, *options: str, answer: str | None = "ok") -> StartedCommand:
-        """Start a deploy whose first batch is n1 and n2. Afterward, n2 is still cut off."""
+        """Start a deploy in batches of two, which misses n2. Afterward, n2 is still cut off."""
         self.asked: list[str] = []
 
         def handle(name: str, query: QueryEvent) -> str | None:

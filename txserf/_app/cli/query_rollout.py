@@ -43,7 +43,7 @@ class Rollout:
         try:
             for number, batch in enumerate(batches, start=1):
                 await self._run_batch(batch, progress=f"batch {number} of {len(batches)}")
-        except Exception:  # also Ctrl-C, and the loss of the agent
+        except Exception:  # also Ctrl-C, which cancels us; GeneratorExit would forbid the await
             await self._read_members_for_summary()
             raise
         else:
@@ -104,13 +104,13 @@ class Rollout:
 
     def _write_summary(self) -> None:
         asked = set(self._report.asked)
-        waiting = [name for name in names_of(self._selection.recipients) if name not in asked]
+        remaining = [name for name in names_of(self._selection.recipients) if name not in asked]
         left_out = names_of(self._selection.down) + self._selection.excluded
 
         groups = self._report.by_outcome()
-        groups["not_asked"] = [name for name in waiting if self._still_matches(name)]
-        groups["not_asked"] += self._newcomers(known={*asked, *waiting, *left_out})
-        groups["skipped"] = left_out + [name for name in waiting if not self._still_matches(name)]
+        groups["not_asked"] = [name for name in remaining if self._still_matches(name)]
+        groups["not_asked"] += self._newcomers(known={*asked, *remaining, *left_out})
+        groups["skipped"] = left_out + [name for name in remaining if not self._still_matches(name)]
 
         for outcome, group in groups.items():
             if group:

@@ -20,7 +20,7 @@ class Selection:
 
     selector: Selector
     recipients: list[Member]  # selected, and either alive or named exactly
-    down: list[Member]  # the other selected members
+    down: list[Member]  # selected, but neither alive nor named exactly
     excluded: list[str]  # exact names whose members another word excludes
 
 
@@ -54,8 +54,8 @@ def _why_not_to_send(selection: Selection, as_typed: Selector, members: list[Mem
     unknown_names = selection.selector.unknown_names(members)
     if not any(member.status == "alive" for member in selection.recipients):
         # Send nothing, because a failed member may only be frozen, and would run the query later.
-        if named := describe_down({member.name: member.status for member in selection.recipients}):
-            return f"cannot ask {', '.join(named)}; nothing was sent"
+        if down := describe_down({member.name: member.status for member in selection.recipients}):
+            return f"cannot ask {', '.join(down)}; nothing was sent"
 
         reason = as_typed.explain_no_match([each for each in members if each.status == "alive"])
         if unknown_names:
@@ -71,7 +71,7 @@ def _why_not_to_send(selection: Selection, as_typed: Selector, members: list[Mem
 
 def mention_down(members: list[Member]) -> str:
     """Return the end of a message that names these members, or nothing if there are none."""
-    # They are not "skipped": a query that is sent by tags reaches a frozen member when it wakes.
+    # Avoid the word "skipped", because a query by tags reaches a frozen member when it wakes.
     return f"; selected members that are down: {short_list(names_of(members))}" if members else ""
 
 
