@@ -282,6 +282,13 @@ class DownMembersTests(CliCase):
                 self.assertEqual(command.exit_code(within=0.5), 0)
                 self.assertEqual(command.json["down"], ["n2", "n3"])
 
+    def test_json_lists_a_named_member_as_missing_or_as_down(self) -> None:
+        for expect, missing, down in (("all", ["n3"], []), ("1", [], ["n3"])):
+            with case(expect):
+                command = self.start("query", "load", "n1", "n3", "--expect", expect, "-o", "json")
+                self.advance(10)
+                self.assertEqual((command.json["missing"], command.json["down"]), (missing, down))
+
     def test_the_summary_of_jsonl_also_lists_the_members_that_are_down(self) -> None:
         command = self.start("query", "unhandled", "n.", "-o", "jsonl")
         self.assertEqual(command.exit_code(within=10), 3)
@@ -662,6 +669,20 @@ class NewcomerTests(RolloutCase):
         self.answer.callback("txserf-error: disk full")
         self.assertEqual(command.exit_code(within=1), 3)
         self.assert_groups(command, failed=["web1"], not_asked=["web2", "web3", "new"])
+
+    def test_a_newcomer_that_was_pruned_again_is_not_listed(self) -> None:
+        command = self.deploy()
+        last_answer: Deferred[str] = Deferred()
+        self.cluster.agents["web3"].handle_query("deploy", lambda query: last_answer)
+        self.cluster.add("new", {"role": "web"})
+        self.answer.callback("ok")
+        self.advance(1)
+        self.cluster.fail("new")
+        self.advance(10)
+        self.run_command("force-leave", "new", "--prune", within=5)
+        last_answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 0)
+        self.assert_groups(command, succeeded=["web1", "web2", "web3"])
 
     def test_a_member_that_was_skipped_at_the_start_stays_only_in_that_group(self) -> None:
         self.cluster.add("web4", {"role": "web"})

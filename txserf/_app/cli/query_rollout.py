@@ -32,6 +32,7 @@ class Rollout:
         self._report = QueryReport(context.serf, context.output)
         # What we last knew about each member, even if it was pruned or the next agent lacks it.
         self._members = {member.name: member for member in selection.recipients}
+        self._selected_now: list[str] = []  # the live members that match in the latest list
 
     async def run(self, size: int) -> None:
         """Ask the recipients in batches of this size. However that ends, write a summary."""
@@ -91,8 +92,10 @@ class Rollout:
         return missing <= set(names_of(self._selector.filter(await self._context.serf.members())))
 
     async def _read_members(self, timeout: float | None = None) -> None:
-        for member in await self._context.serf.members(timeout=timeout):
-            self._members[member.name] = member
+        members = await self._context.serf.members(timeout=timeout)
+        self._members |= {member.name: member for member in members}
+        alive = [member for member in members if member.status == "alive"]
+        self._selected_now = names_of(self._selector.filter(alive))
 
     async def _read_members_for_summary(self) -> None:
         # People finish a rollout with the names under "not asked", so these must be current.
@@ -106,10 +109,11 @@ class Rollout:
         asked = set(self._report.asked)
         remaining = [name for name in names_of(self._selection.recipients) if name not in asked]
         left_out = names_of(self._selection.down) + self._selection.excluded
+        known = {*asked, *remaining, *left_out}
+        newcomers = [name for name in self._selected_now if name not in known]
 
         groups = self._report.by_outcome()
-        groups["not_asked"] = [name for name in remaining if self._still_matches(name)]
-        groups["not_asked"] += self._newcomers(known={*asked, *remaining, *left_out})
+        groups["not_asked"] = [name for name in remaining if self._still_matches(name)] + newcomers
         groups["skipped"] = left_out + [name for name in remaining if not self._still_matches(name)]
 
         for outcome, group in groups.items():
@@ -117,8 +121,3 @@ class Rollout:
                 self._context.log.write(f"{outcome.replace('_', ' ')}: {', '.join(group)}")
         if self._context.output.is_json:
             self._context.output.write_json({"type": "summary", **self._report.as_dict(), **groups})
-
-    def _newcomers(self, known: set[str]) -> list[str]:
-        """Return the live members that have joined, or begun to match, since the start."""
-        matching = self._selector.filter(self._members.values())
-        return [each.name for each in matching if each.status == "alive" and each.name not in known]
