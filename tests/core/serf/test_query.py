@@ -252,6 +252,11 @@ class QueryTests(QueryCase):
         self.failureResultOf(self.await_in_coroutine(query), CancelledError)
         self.assertEqual(self.agent.read_requests(), [])
 
+    def test_the_error_of_a_cancelled_query_says_what_was_cancelled(self) -> None:
+        query, _ = self.start_query()
+        query.cancel()
+        self.assertEqual(self.failureResultOf(query).getErrorMessage(), "the query was cancelled")
+
     def test_cancelling_when_done_does_not_cancel_the_query(self) -> None:
         query, seq = self.start_query()
         cancelled = query.when_done()

@@ -295,7 +295,7 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
 
     def __init__(self, pending: PendingQuery) -> None:
         Feed.__init__(self, None)
-        Deferred.__init__(self)
+        Deferred.__init__(self, self._cancel)
         self.name: str = pending.values["Name"]
         self._result: QueryResult | None = None
         self._pending = pending
@@ -350,7 +350,7 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
     # Ending
 
     def errback(self, fail: Failure | BaseException | None = None) -> None:
-        """End the query with an error. ``cancel()`` calls this, and so does trial at a timeout."""
+        """End the query with an error. trial does this if a test that returns it times out."""
         if self.called:
             raise AlreadyCalledError  # like every Deferred; trial relies on it
         error = (fail if isinstance(fail, Failure) else Failure(fail)).value
@@ -394,6 +394,9 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
             # Unlike an errback, awaiting leaves the failure in place for later errbacks.
             with suppress(Exception):
                 next(super().__await__())
+
+    def _cancel(self, _: Deferred[Any]) -> None:
+        self._finish(CancelledError("the query was cancelled"))
 
     def _stop_receiving(self) -> None:
         self._finish(self._pending.result(complete=False), discard=True)
