@@ -697,7 +697,8 @@ class NewcomerTests(RolloutCase):
         self.assertEqual(command.exit_code(within=1), 0)
         self.assert_groups(command, succeeded=["web1"], skipped=["web4", "n2"])
 
-    def test_the_summary_remembers_a_newcomer_after_the_loss_of_the_only_agent(self) -> None:
+    def deploy_past_a_newcomer(self) -> StartedCommand:
+        """Let a deploy through n1 see the server "new", and then wait for the answer of web2."""
         self.hosts = self.hosts[:1]
         command = self.deploy()
         self.cluster.add("new", {"role": "web"})
@@ -705,7 +706,18 @@ class NewcomerTests(RolloutCase):
         self.advance(1)
         self.answer.callback("ok")
         self.advance(1)
+        return command
+
+    def test_the_summary_remembers_a_newcomer_after_the_loss_of_the_only_agent(self) -> None:
+        command = self.deploy_past_a_newcomer()
         self.cluster.fail("n1")
+        self.assertEqual(command.exit_code(within=3), 1)
+        self.assert_groups(command, succeeded=["web1"], unknown=["web2"], not_asked=["web3", "new"])
+
+    def test_the_summary_remembers_a_newcomer_that_a_restarted_agent_does_not_know(self) -> None:
+        command = self.deploy_past_a_newcomer()
+        self.cut_off("n1")
+        self.cluster.restart("n1")
         self.assertEqual(command.exit_code(within=3), 1)
         self.assert_groups(command, succeeded=["web1"], unknown=["web2"], not_asked=["web3", "new"])
 

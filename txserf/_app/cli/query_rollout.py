@@ -30,8 +30,8 @@ class Rollout:
         self._selector = selection.selector
         self._retry = retry
         self._report = QueryReport(context.serf, context.output)
-        # What we last knew about each member, even if it was pruned or the next agent lacks it.
-        self._members = {member.name: member for member in selection.recipients}
+        # Whether each member's tags matched when we last saw it. It may have been pruned since.
+        self._tags_match = dict.fromkeys(names_of(selection.recipients), True)
         self._selected_now: list[str] = []  # the live members that match in the latest list
 
     async def run(self, size: int) -> None:
@@ -54,7 +54,7 @@ class Rollout:
 
     async def _run_batch(self, batch: list[str], progress: str) -> None:
         await self._read_members()
-        if changed := short_list([name for name in batch if not self._still_matches(name)]):
+        if changed := short_list([name for name in batch if not self._tags_match[name]]):
             raise IncompleteResult(f"stopped before {progress}; no longer selected: {changed}")
 
         self._context.log.write(f"{progress}: {', '.join(batch)}")
@@ -93,17 +93,15 @@ class Rollout:
 
     async def _read_members(self, timeout: float | None = None) -> None:
         members = await self._context.serf.members(timeout=timeout)
-        self._members |= {member.name: member for member in members}
-        alive = [member for member in members if member.status == "alive"]
-        self._selected_now = names_of(self._selector.filter(alive))
+        self._tags_match |= self._selector.matches_if_alive(members)
+        if len(members) > 1:  # an agent that has just restarted lists only itself
+            alive = [member for member in members if member.status == "alive"]
+            self._selected_now = names_of(self._selector.filter(alive))
 
     async def _read_members_for_summary(self) -> None:
         # People finish a rollout with the names under "not asked", so these must be current.
         with suppress(SerfError):  # if the agent is down or frozen, rely on the previous list
             await self._read_members(timeout=1)
-
-    def _still_matches(self, name: str) -> bool:
-        return self._selector.matches_if_alive(self._members[name])
 
     def _write_summary(self) -> None:
         asked = set(self._report.asked)
@@ -113,8 +111,8 @@ class Rollout:
         newcomers = [name for name in self._selected_now if name not in known]
 
         groups = self._report.by_outcome()
-        groups["not_asked"] = [name for name in remaining if self._still_matches(name)] + newcomers
-        groups["skipped"] = left_out + [name for name in remaining if not self._still_matches(name)]
+        groups["not_asked"] = [name for name in remaining if self._tags_match[name]] + newcomers
+        groups["skipped"] = left_out + [name for name in remaining if not self._tags_match[name]]
 
         for outcome, group in groups.items():
             if group:
