@@ -44,7 +44,7 @@ class Rollout:
         try:
             for number, batch in enumerate(batches, start=1):
                 await self._run_batch(batch, progress=f"batch {number} of {len(batches)}")
-        except Exception:  # also Ctrl-C, which cancels us; GeneratorExit would forbid the await
+        except Exception:  # includes Ctrl-C; not in `finally`, because GeneratorExit forbids await
             await self._read_members_for_summary()
             raise
         else:
@@ -106,7 +106,7 @@ class Rollout:
     def _write_summary(self) -> None:
         asked = set(self._report.asked)
         remaining = [name for name in names_of(self._selection.recipients) if name not in asked]
-        left_out = names_of(self._selection.down) + self._selection.excluded
+        left_out = names_of(self._selection.down) + self._selection.excluded_names
         known = {*asked, *remaining, *left_out}
         newcomers = [name for name in self._selected_now if name not in known]
 

@@ -21,7 +21,7 @@ class Selection:
     selector: Selector
     recipients: list[Member]  # selected, and either alive or named exactly
     down: list[Member]  # selected, but neither alive nor named exactly
-    excluded: list[str]  # exact names whose members another word excludes
+    excluded_names: list[str]  # named exactly, but excluded by another selector
 
 
 async def choose_recipients(context: CommandContext, name: str, words: Sequence[str]) -> Selection:
@@ -71,7 +71,6 @@ def _why_not_to_send(selection: Selection, as_typed: Selector, members: list[Mem
 
 def mention_down(members: list[Member]) -> str:
     """Return the end of a message that names these members, or nothing if there are none."""
-    # Avoid the word "skipped", because a query by tags reaches a frozen member when it wakes.
     return f"; selected members that are down: {short_list(names_of(members))}" if members else ""
 
 
