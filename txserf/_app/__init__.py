@@ -1,5 +1,5 @@
 """
-The ``txserf`` command and the twistd service. Only this package may handle signals.
+The ``txserf`` command and the twistd service. Only this package may replace signal handlers.
 
 - ``config``: reads and checks options and configuration files.
 - ``formatting``: members and events as text, tables and inventories.
