@@ -1,6 +1,6 @@
 import math
 import signal
-import sys
+from contextlib import suppress
 
 from django.core.cache import cache
 from django.core.management import BaseCommand
@@ -27,8 +27,6 @@ def record(event):
 
 class Command(BaseCommand):
     def handle(self, **options):
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, lambda *_: sys.exit())
         serf = blocking.Serf(timeout=math.inf)  # the agent may start later
-        with serf, serf.handling(router):
+        with suppress(KeyboardInterrupt), serf, serf.handling(router):
             signal.pause()
