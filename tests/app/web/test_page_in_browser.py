@@ -5,17 +5,27 @@ from __future__ import annotations
 import itertools
 import json
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 
-from tests.app.web.browser import Browser, Page
-from tests.app.web.served_page import TOKEN, PageServer, row_of, running_browser, wait_for_status
-from tests.helpers.in_reactor import in_reactor, wait_for
+from tests.app.web.browser import Page
+from tests.app.web.page_fixtures import *  # noqa: F403  # pytest finds fixtures by their names
+from tests.app.web.page_fixtures import Serve
+from tests.app.web.served_page import (
+    TOKEN,
+    delay_next_action,
+    event_rows,
+    open_details,
+    row_of,
+    submit_dialog,
+    wait_for_error,
+    wait_for_status,
+)
+from tests.helpers.in_reactor import in_reactor
 from txserf._core.rpc import codec
 from txserf._core.rpc.model import Gap, Member, MemberEvent, QueryEvent
 from txserf._core.serf.serf import Serf
@@ -26,42 +36,6 @@ pytestmark = [pytest.mark.subprocess, pytest.mark.slow_or_extra]
 _SCRIPT = "<script>alert(1)</script>"
 _IMAGE = '"><img src=x onerror=alert(1)>'
 _MAY_HAVE_BEEN_SENT = "It may have been sent"
-
-Serve = Callable[..., PageServer]
-
-
-@pytest.fixture(scope="module")
-def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    """A headless Chromium. Where there is none, the test is skipped."""
-    with running_browser(tmp_path_factory.mktemp("browser")) as running:
-        yield running
-
-
-@pytest.fixture
-def cluster() -> Iterator[EmbeddedCluster]:
-    cluster = EmbeddedCluster(nodes=3, default_bind=True)
-
-    cluster.failure_detection = 0.1
-    yield cluster
-    wait_for(cluster.close())
-
-
-@pytest.fixture
-def serve(cluster: EmbeddedCluster, browser: Browser) -> Iterator[Serve]:
-    """A function that serves the page of some agents, by default of the first one."""
-    servers: list[PageServer] = []
-
-    def start_server(agents: Iterable[str] = ("n1",), **options: Any) -> PageServer:
-        endpoints = [cluster.agents[name].endpoint() for name in agents]
-        server = PageServer(browser, endpoints, **options)
-        servers.append(server)
-        return server
-
-    yield start_server
-    for server in servers:
-        wait_for(Deferred.fromCoroutine(server.close()))
-    for server in servers:
-        server.check()
 
 
 @in_reactor
@@ -234,6 +208,98 @@ async def test_long_names_are_not_truncated(serve: Serve, cluster: EmbeddedClust
     assert await page.evaluate(f"{parts}.every((part) => part.scrollWidth <= part.clientWidth)")
 
 
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        "ip-10-20-30-4{}.ec2.internal",
+        "prod-payments-db-0{}.fra1.example.com",
+        "prod-payments-reconciliation-worker-0{}.eu-central-1.compute.internal",
+    ],
+)
+@in_reactor
+async def test_a_phone_shows_the_part_in_which_names_differ(
+    serve: Serve, cluster: EmbeddedCluster, pattern: str
+) -> None:
+    names = [pattern.format(number) for number in (1, 2, 3)]
+    for name in names:
+        cluster.add(name)
+    page = await serve().open(width=390, height=844)
+    await wait_for_status(page, names[-1], "alive")
+
+    for name in names:
+        assert await page.evaluate(f"""{{
+            const text = {row_of(name)}.querySelector(".name bdi").firstChild;
+            const range = new Range();
+            range.setStart(text, {pattern.index("{")});
+            range.setEnd(text, {pattern.index("{") + 1});
+            const digit = range.getBoundingClientRect();
+            const cell = text.parentElement.closest(".cell").getBoundingClientRect();
+            cell.left + 20 < digit.left && digit.right <= cell.right + 1;
+        }}"""), name
+
+
+@in_reactor
+async def test_the_map_shows_a_single_member_and_names_with_bars(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for number in range(30):
+        cluster.add(f"eu|rack1|n{number}")
+    page = await serve().open()
+    await page.click("#view [data-view=map]")
+    markers = "document.querySelectorAll('#map .marker').length"
+    await page.wait_until(f"{markers} === 33")
+
+    await page.fill("#search", "n29")
+    await page.wait_until(f"{markers} === 2")  # with the center
+    await page.wait_for_text("#map", "eu|rack1|n29")
+
+
+@in_reactor
+async def test_the_map_of_a_large_cluster_has_the_center_and_the_nearest_members(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for number in range(400):
+        cluster.add(f"far-{number}").latency = 0.1
+    for number in range(20):
+        cluster.add(f"near-{number}")
+    page = await serve().open()
+    await page.click("#view [data-view=map]")
+    await page.wait_for_text("#map-text", "150 of 423 members")
+    titles = "[...document.querySelectorAll('#map title')].map((title) => title.textContent)"
+    await page.wait_until(f"{titles}.filter((title) => title.startsWith('near-')).length === 20")
+    assert "n1, alive" in await page.evaluate(titles)
+
+
+@in_reactor
+async def test_an_empty_list_says_why(serve: Serve, cluster: EmbeddedCluster) -> None:
+    cluster.fail("n1")
+    server = serve()
+    page = await server.open("?member=gone&q=n3")
+    await page.wait_for_text("#headline", "Agent unreachable")
+    await page.wait_for_text("#no-members:not([hidden])", "No members are known yet")
+
+    cluster.recover("n1")
+    await page.wait_for_text("#details:not([hidden])", "This member is gone")
+    await cluster.leave("n3")
+    await page.wait_for_text("#no-members:not([hidden])", "Only members that have left")
+
+
+@in_reactor
+async def test_a_heading_does_not_contradict_rows_whose_order_is_held(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    cluster.fail("n3")
+    page = await serve().open()
+    await page.wait_for_text("#rows", "Failed · 1")
+
+    cluster.recover("n3")
+    while await page.evaluate(f"{row_of('n3')}.dataset.status") != "alive":
+        await _press_escape(page)
+        await page.next_frame()
+    assert not await has_failed_section(page)
+    await page.wait_for_text("#rows", "Order paused")
+
+
 @in_reactor
 async def test_a_double_click_sends_an_event_once(serve: Serve) -> None:
     page = await serve().open()
@@ -271,6 +337,7 @@ async def test_events_since_the_last_visit_are_shown(
     await page.wait_for_text("#feed", "40 members failed, all 40 with zone=c")
     await page.wait_for_text("#feed", "New since you last looked, 9 h ago")
     await page.wait_for_text("#timeline", "firewall apply 8841")
+    await page.fill("#search", "a-1")
     await page.click("#shared-tag button")
     await page.wait_for_text("#row-container", "Failed · 40")
 
@@ -445,6 +512,7 @@ async def test_a_restart_of_txserf_hides_no_event_and_invents_no_gap(serve: Serv
     await server.serf.event("deploy", "v3")
     feed = await page.wait_for_text("#feed", "deploy v3")
     assert "deploy v2" in feed
+    assert "txserf started watching Earlier events are not known" in feed
     assert "No contact" not in feed
 
 
@@ -516,7 +584,7 @@ async def test_a_new_address_or_port_is_shown_as_a_join_also_after_a_reload(
 
 
 @in_reactor
-async def test_a_tag_is_no_longer_lost_if_a_reaped_member_joins_with_it(
+async def test_a_reaped_member_that_joins_is_back_and_keeps_its_story(
     serve: Serve, cluster: EmbeddedCluster
 ) -> None:
     agent = cluster.add("web2", {"http": "8080"})
@@ -535,7 +603,9 @@ async def test_a_tag_is_no_longer_lost_if_a_reaped_member_joins_with_it(
     await page.wait_for_text("#feed", "web2 is back")
     await open_details(page, "web2")
     await page.wait_for_text("#details-feed", "web2 is back")
-    assert "lost http" not in await page.evaluate("document.body.textContent")
+    rows = await event_rows(page, "#details-feed")
+    assert (rows[0], rows[1], rows[-2]) == ("web2 lost http=8080", "web2 failed", "web2 removed")
+    assert "lost http" not in await page.evaluate(f"{row_of('web2')}.textContent")
 
 
 @pytest.mark.parametrize("width", [1280, 500])
@@ -835,7 +905,7 @@ async def test_a_query_reaches_only_what_the_search_has_found(
 @pytest.mark.parametrize(
     ("tag", "value", "expected"),
     [
-        ("role", "", ["a", "b", "n1", "n2", "n3"]),
+        ("role", "", ["a", "b"]),
         ("role", "w.b|(", ["a", "b"]),
         ("role", "w\udcffb", ["a", "b"]),
         ("", "db", ["a", "b"]),
@@ -857,12 +927,34 @@ async def test_a_query_from_a_tile_reaches_exactly_its_members(
     tiles = "[...document.querySelectorAll('.tile')]"
     shown = codec.readable(value)
     await page.evaluate(f"{tiles}.find((tile) => tile.dataset.value === {shown!r}).click()")
-    await page.wait_for_text("#tag-filters", f"{tag}={shown}" if value else f"no {tag}")
+    await page.wait_for_text("#tag-filters", f"{tag}={shown}")
     await page.click("#send-query")
     await submit_dialog(page, name="load", token=TOKEN.decode())
     await page.wait_for_text("#feed", "all answered")
     (record,) = server.monitor.history.records
     assert sorted(record["answers"]["ok"]) == expected
+
+
+@in_reactor
+async def test_a_missing_tag_has_its_own_tile_link_and_query(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for name in ("a", "b"):
+        cluster.add(name, {"drain": ""})
+    for agent in cluster.agents.values():
+        agent.handle_query("load", lambda query: "ok")
+    page = await serve().open()
+    assert await page.wait_for_text("#tiles", "drain") == "drain= 2 0no drain 3 0"
+
+    await page.click(".tile:not([data-value])")
+    await page.wait_until("location.search === '?without=drain'")
+    await page.evaluate("history.back()")
+    await page.wait_for_text("#statuses", "alive 5")
+    await page.evaluate("history.forward()")
+    await page.wait_for_text("#statuses", "alive 3")
+    await page.click("#send-query")
+    await submit_dialog(page, name="load", token=TOKEN.decode())
+    await page.wait_for_text("#feed", "load 3 asked, all answered")
 
 
 @in_reactor
@@ -955,6 +1047,7 @@ async def test_a_late_response_leaves_a_later_dialog_alone(serve: Serve) -> None
         await page.click("#details-actions button")
         await submit_dialog(page, name="restart", token=TOKEN.decode())
         await page.click("#action-cancel")
+        await page.click("#action-cancel")  # the first click only warns
         await page.click("#details-actions button")
 
         await page.evaluate(f"respond(Response.json({{ error: 'late' }}, {{ status: {status} }}))")
@@ -1053,13 +1146,6 @@ async def test_nothing_is_wider_than_a_phone(serve: Serve, cluster: EmbeddedClus
         assert await page.evaluate("document.documentElement.scrollWidth") == 390, part
 
 
-async def open_details(page: Page, name: str) -> None:
-    """Click on a member."""
-    await page.wait_until(row_of(name))  # the list is drawn one frame after the rest of the page
-    await page.evaluate(f"{row_of(name)}.click()")
-    await page.wait_for_text("#details-name", name)
-
-
 async def has_failed_section(page: Page) -> bool:
     return "Failed · " in await page.evaluate("document.querySelector('#rows').textContent")
 
@@ -1070,30 +1156,3 @@ async def title_icon_and_headline(page: Page) -> list[str]:
         await page.evaluate("document.querySelector('link[rel=icon]').getAttribute('href')"),
         await page.evaluate("document.querySelector('#headline').textContent.trim()"),
     ]
-
-
-async def wait_for_error(page: Page, part: str) -> str:
-    """Wait until the dialog is open and shows an error, and return all of its text."""
-    return await page.wait_for_text("#action-dialog[open] #action-status", part)
-
-
-async def delay_next_action(page: Page) -> None:
-    """Make the next POST wait until the test calls ``respond()`` in the page."""
-    await page.evaluate("""{
-        const realFetch = fetch;
-        window.fetch = (path, options) => {
-            if (options.method !== "POST") return realFetch(path, options);
-            window.fetch = realFetch;
-            return new Promise((resolve) => (window.respond = resolve));
-        };
-    }""")
-
-
-async def submit_dialog(page: Page, *, clicks: int = 1, **values: str) -> None:
-    """Fill in the dialog, and submit it with this many clicks."""
-    form = "document.querySelector('#action-form')"
-    for name, value in values.items():
-        await page.evaluate(
-            f"{form}.elements.namedItem({json.dumps(name)}).value = {json.dumps(value)}"
-        )
-    await page.evaluate("document.querySelector('#action-submit').click();" * clicks)

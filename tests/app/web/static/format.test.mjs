@@ -48,6 +48,25 @@ test("days are named relative to today", () => {
   assert.match(format.day(morningOf(20), now), /^Fri,? 20 Nov$/); // the comma depends on ICU
 });
 
+test("a time names its day, unless that is today", () => {
+  const now = new Date(2026, 10, 28, 0, 1).getTime();
+  assert.equal(format.moment(now, now), "00:01");
+  assert.equal(format.moment(now - 120_000, now), "yesterday 23:59");
+});
+
+test("a name is split after the word that tells it from its neighbors", () => {
+  const split = (name, ...others) => format.splitName(name, others).join(" ");
+  assert.equal(split("db-01.fra1.example", "api", "db-02.fra1.example"), "db-01 .fra1.example");
+  assert.equal(split("db-01.fra1.example", "db-01.ams1.example"), "db-01.fra1 .example");
+  assert.equal(split("x-😀.a", "x-😁.a"), "x-😀 .a");
+  assert.equal(split("שרת-ראשי-1.example", "שרת-ראשי-2.example"), "שרת-ראשי-1.example ");
+});
+
+test("an arrow between Hebrew words keeps its direction", () => {
+  assert.equal(format.leftToRight("ישן → חדש"), "ישן\u200e → חדש");
+  assert.equal(format.leftToRight("old → new"), "old → new");
+});
+
 test("durations are short", () => {
   const texts = [243, 12_000, 180_000, 4_800_000, 7_200_000, 172_800_000].map(format.duration);
   assert.deepEqual(texts, ["0 s", "12 s", "3 min", "1 h 20 min", "2 h", "2 d"]);

@@ -14,8 +14,9 @@ const HEALTHY = {
   started: NOW - 2 * HOUR,
 };
 
-function summaryOf(members, { state = HEALTHY, lostSince = null, samples = [] } = {}) {
-  return summarize({ members, samples, state, lostSince }, NOW);
+function summaryOf(members, snapshot = {}) {
+  const defaults = { state: HEALTHY, lostSince: null, knownAt: null, samples: [], records: [] };
+  return summarize({ members, ...defaults, ...snapshot }, NOW);
 }
 
 test("a healthy cluster shows the time since the last failure", () => {
@@ -29,6 +30,21 @@ test("a healthy cluster shows the time since the last failure", () => {
   assert.equal(summary.headline, "All 3 alive");
   assert.equal(summary.detail, "No failures for 40 min");
   assert.equal(summary.warning, "");
+});
+
+test("a gap leaves open whether members have failed", () => {
+  const records = [{ type: "gap", time: NOW - MINUTE }];
+  assert.equal(summaryOf(makeMembers(3, "web"), { records }).detail, "No known failures for 2 h");
+});
+
+test("unknown members are counted apart from live and failed ones", () => {
+  const members = ["alive", "failed", "unknown"].map((status) => makeMember(status, { status }));
+  assert.equal(summaryOf(members).subtitle, "1 alive, 1 unknown");
+});
+
+test("members that the agent has not listed lately are not up to date", () => {
+  const state = { ...HEALTHY, stale: true };
+  assert.equal(summaryOf(makeMembers(3, "web"), { state }).headline, "Not up to date");
 });
 
 test("members that left on purpose do not count", () => {

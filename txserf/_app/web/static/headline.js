@@ -7,6 +7,7 @@ import { summarize } from "./summary.js";
 const ICONS_BY_HEALTH = {
   starting: { favicon: "icon-starting.svg", symbol: "#icon-lost" },
   ok: { favicon: "icon-ok.svg", symbol: "#icon-ok" },
+  unlisted: { favicon: "icon-lost.svg", symbol: "#icon-lost" },
   failed: { favicon: "icon-failed.svg", symbol: "#icon-alarm" },
   "agent-lost": { favicon: "icon-lost.svg", symbol: "#icon-lost" },
   "txserf-lost": { favicon: "icon-lost.svg", symbol: "#icon-lost" },
@@ -51,7 +52,7 @@ export class Headline {
 
     const { before, tag, value, after } = sharedTag;
     const button = createButton("button", `${tag}=${value}`, () => {
-      this.#urlState.push({ by: tag, tags: { [tag]: value } });
+      this.#urlState.push({ by: tag, tags: { [tag]: value }, q: "", status: "", part: "members" });
     });
     button.title = "Show these members";
     byId("shared-tag").replaceChildren(`${before} `, button, after);

@@ -1,0 +1,118 @@
+"""The page in a real browser, on real agents."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from tests.app.web.browser import Browser
+from tests.app.web.page_fixtures import browser as browser  # a fixture
+from tests.app.web.served_page import (
+    TOKEN,
+    PageServer,
+    event_rows,
+    moved_time_of_day,
+    open_details,
+    submit_dialog,
+    wait_for_status,
+)
+from tests.helpers.agents import Agent, cluster
+from tests.helpers.in_reactor import in_reactor, wait_for
+from tests.helpers.nginx import documented_nginx, needs_nginx
+
+pytestmark = pytest.mark.slow_or_extra
+
+Serve = Callable[..., PageServer]
+
+
+@pytest.fixture
+def serve(browser: Browser, clean_reactor: None) -> Iterator[Serve]:
+    """A function that serves the page of some agents."""
+    servers: list[PageServer] = []
+
+    def start_server(*agents: Agent) -> PageServer:
+        servers.append(PageServer(browser, [agent.rpc for agent in agents]))
+        return servers[-1]
+
+    yield start_server
+    for server in servers:
+        wait_for(Deferred.fromCoroutine(server.close()))
+        server.check()
+
+
+@needs_nginx
+@in_reactor
+async def test_the_page_works_behind_the_documented_nginx_and_admits_its_errors(
+    two_agents: list[Agent], serve: Serve, tmp_path: Path
+) -> None:
+    server = serve(two_agents[0])
+    async with documented_nginx(tmp_path, server.port_number) as port:
+        server.url = f"http://127.0.0.1:{port}/serf/"
+        page = await server.open()
+        await page.wait_for_text("#headline", "All 2 alive")
+        await page.click("#send-event")
+        await submit_dialog(page, name="deploy", payload="v1", token=TOKEN.decode())
+        await page.wait_for_text("#feed", "deploy v1")
+
+        await server.restart()  # nginx answers 502
+        await page.wait_for_text("#headline", "No response")
+        server.listen()
+        await page.wait_for_text("#service-line", "Live from agent")
+
+        two_agents[1].kill()
+        await wait_for_status(page, "n2", "failed")
+        await page.wait_for_text("#feed", "n2 failed")
+        rows = await event_rows(page)
+        assert rows == ["txserf started watching Earlier events are not known", "n2 failed"]
+
+
+@in_reactor
+async def test_the_page_follows_a_failover_between_two_agents(serve: Serve) -> None:
+    with cluster(3) as (first, second, third):
+        page = await serve(first, second).open()
+        await page.wait_for_text("#service-line", f"Live from agent {first.rpc}")
+        await open_details(page, "n3")
+        third.serf("event", "-coalesce=false", "deploy", "v1")
+        await page.wait_for_text("#feed", "deploy v1")
+
+        first.kill()
+        await page.wait_for_text("#service-line", f"Live from agent {second.rpc}")
+        await page.wait_for_text("#headline", "1 failed 2 alive")
+        await page.wait_for_text("#details-facts", "ms from n2")
+        third.serf("event", "-coalesce=false", "deploy", "v2")
+        await page.wait_for_text("#feed", "deploy v2")
+        story = "|".join(await event_rows(page))
+        assert re.search(r"deploy v1\|No contact for .*\|n1 failed\|.*deploy v2$", story), story
+
+
+@in_reactor
+async def test_after_midnight_every_time_of_yesterday_says_so(agent: Agent, serve: Serve) -> None:
+    until_late_evening = (23.5 - 9) * 3600 - time.time() % 86400  # in Tokyo
+    with moved_time_of_day(until_late_evening):
+        server = serve(agent)
+        page = await server.open()
+        await page.send("Emulation.setTimezoneOverride", timezoneId="Asia/Tokyo")
+        await page.wait_for_text("#service-line", "Live from agent")
+        agent.serf("event", "-coalesce=false", "deploy", "v1")
+        await page.wait_for_text("#feed", "deploy v1")
+        assert "esterday" not in await page.evaluate("document.body.innerText")
+        await server.stop_listening()
+
+    await page.wait_for_text("#headline", "No response")
+    await page.advance(3600)
+    await page.evaluate("dispatchEvent(new Event('resize'))")  # instead of waiting 5 s
+    for selector in ("#health-detail", "#service-line"):
+        await page.wait_for_text(selector, "since yesterday 23:3")
+
+    with moved_time_of_day(until_late_evening + 3600):
+        server.listen()
+        agent.serf("event", "-coalesce=false", "deploy", "v2")
+        await page.wait_for_text("#feed", "deploy v2")
+        await page.wait_for_text("#chart-caption", "Since yesterday 23:3")
+        assert (await event_rows(page))[1:] == ["deploy v1", "Yesterday", "deploy v2"]
+        assert (await page.evaluate("document.body.innerText")).count("GMT+9") == 1
