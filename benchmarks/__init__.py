@@ -1,1 +1,1 @@
-"""The speed of txserf, measured by pyperf: ``python -m benchmarks --help``."""
+"""The benchmarks behind ``docs/performance.rst``. They need Linux."""
