@@ -935,9 +935,13 @@ async def test_a_query_from_a_tile_reaches_exactly_its_members(
     assert sorted(record["answers"]["ok"]) == expected
 
 
+@pytest.mark.parametrize(
+    ("tile", "link", "count"),
+    [(":not([data-value])", "?tag.drain=", 3), ("[data-value]", "?empty=drain", 2)],
+)
 @in_reactor
-async def test_a_missing_tag_has_its_own_tile_link_and_query(
-    serve: Serve, cluster: EmbeddedCluster
+async def test_a_missing_tag_and_an_empty_one_have_their_own_tile_link_and_query(
+    serve: Serve, cluster: EmbeddedCluster, tile: str, link: str, count: int
 ) -> None:
     for name in ("a", "b"):
         cluster.add(name, {"drain": ""})
@@ -946,15 +950,15 @@ async def test_a_missing_tag_has_its_own_tile_link_and_query(
     page = await serve().open()
     assert await page.wait_for_text("#tiles", "drain") == "drain= 2 0no drain 3 0"
 
-    await page.click(".tile:not([data-value])")
-    await page.wait_until("location.search === '?without=drain'")
+    await page.click(f".tile{tile}")
+    await page.wait_until(f"location.search === '{link}'")
     await page.evaluate("history.back()")
     await page.wait_for_text("#statuses", "alive 5")
     await page.evaluate("history.forward()")
-    await page.wait_for_text("#statuses", "alive 3")
+    await page.wait_for_text("#statuses", f"alive {count}")
     await page.click("#send-query")
     await submit_dialog(page, name="load", token=TOKEN.decode())
-    await page.wait_for_text("#feed", "load 3 asked, all answered")
+    await page.wait_for_text("#feed", f"load {count} asked, all answered")
 
 
 @in_reactor
