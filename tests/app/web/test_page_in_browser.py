@@ -271,6 +271,31 @@ async def test_the_map_of_a_large_cluster_has_the_center_and_the_nearest_members
 
 
 @in_reactor
+async def test_the_map_of_a_large_cluster_rarely_asks_for_missing_coordinates(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for number in range(1500):
+        cluster.add(f"new-{number}")
+    server = serve()
+    server.routes[b"/coordinates"] = lambda request: []
+    page = await server.open("?view=map")
+    await page.wait_for_text("#headline", "1,503 alive")
+    loads = """performance.getEntriesByType("resource")
+        .filter(({ name }) => name.includes("coordinates")).length"""
+    await page.wait_until(f"{loads} === 1")
+
+    for seconds in (0, 5, 5, 0):
+        await page.advance(seconds)
+        await page.evaluate("dispatchEvent(new Event('resize'))")  # makes the page render
+        await page.next_frame()
+    assert len([url for url in page.requests if "coordinates" in url]) == 1
+
+    await page.advance(30)
+    await page.evaluate("dispatchEvent(new Event('resize'))")
+    await page.wait_until(f"{loads} === 2")
+
+
+@in_reactor
 async def test_an_empty_list_says_why(serve: Serve, cluster: EmbeddedCluster) -> None:
     cluster.fail("n1")
     server = serve()
