@@ -238,6 +238,33 @@ async def test_a_phone_shows_the_part_in_which_names_differ(
         }}"""), name
 
 
+@pytest.mark.parametrize("selector", ["#rows", "#feed", "#health-detail", "#details-name", "#map"])
+@in_reactor
+async def test_a_hebrew_name_with_a_latin_end_reads_from_right_to_left(
+    serve: Serve, cluster: EmbeddedCluster, selector: str
+) -> None:
+    name = "שרת-12-xyz"
+    cluster.add(name)
+    queries = {"#details-name": f"?member={name}", "#map": "?view=map&q=xyz"}
+    page = await serve().open(queries.get(selector, ""))
+    await page.wait_for_text("#headline", "All 4 alive")
+    cluster.fail(name)
+    await page.wait_for_text(selector, name)
+
+    first, digit, last = await page.wait_until(f"""(() => {{
+        const texts = [...document.querySelectorAll("{selector}, {selector} :not(title)")]
+            .flatMap((element) => [...element.childNodes]);
+        const text = texts.find(({{ data }}) => data?.includes("{name}"));
+        return [..."ש1z"].map((letter) => {{
+            const range = new Range();
+            range.setStart(text, text.data.indexOf(letter));
+            range.setEnd(text, text.data.indexOf(letter) + 1);
+            return range.getBoundingClientRect().left;
+        }});
+    }})()""")
+    assert first > digit > last
+
+
 @in_reactor
 async def test_the_map_shows_a_single_member_and_names_with_bars(
     serve: Serve, cluster: EmbeddedCluster
