@@ -18,7 +18,7 @@ from typing import Any
 
 from twisted.internet.posixbase import PosixReactorBase
 
-from txserf._support.reactors import use_steady_clock
+from txserf._support.clocks import use_steady_clock
 
 if sys.platform != "win32":
     import posix

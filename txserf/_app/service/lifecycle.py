@@ -14,8 +14,9 @@ from twisted.logger import ILogObserver
 from txserf._app.config.settings import ConfigError
 from txserf._app.service.context import ServiceContext
 from txserf._support import output
+from txserf._support.clocks import use_steady_clock
 from txserf._support.log import Logger
-from txserf._support.reactors import reactor_or_global, use_steady_clock
+from txserf._support.reactors import reactor_or_global
 from txserf._support.reasons import reason_text
 from txserf.errors import SerfError
 

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import directlyProvides
 
-from txserf._support.reactors import time_of_day, use_steady_clock
+from txserf._support.clocks import time_of_day, use_steady_clock
 
 
 class ClockTests(SynchronousTestCase):
