@@ -1,0 +1,48 @@
+"""
+The meanings of "the agent is alone", which differ in how they count failed and left peers.
+
+==========================  =========  ===========  ===========  ==========
+true if the peers are       none       all left     any failed   any alive
+==========================  =========  ===========  ===========  ==========
+`knows_only_itself`         yes        no           no           no
+`all_peers_have_left`       no         yes          no           no
+`may_have_live_peer`        no         no           yes          yes
+`has_live_peer`             no         no           no           yes
+==========================  =========  ===========  ===========  ==========
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from txserf._core.rpc.model import Member, MemberStatus
+
+Stats = Mapping[str, Mapping[str, str]]
+
+
+def knows_only_itself(stats: Stats) -> bool:
+    """Return whether an agent lists no peer at all, as before its first join."""
+    return stats.get("serf", {}).get("members") == "1"
+
+
+def all_peers_have_left(members: Iterable[Member], own_name: str) -> bool:
+    """Return whether an agent is the last of its cluster, because the others left on purpose."""
+    statuses = {member.status for member in members if member.name != own_name}
+    return statuses == {MemberStatus.LEFT}
+
+
+def may_have_live_peer(stats: Stats) -> bool:
+    """Return whether any peer has not left. A failed one counts, because it may be cut off."""
+    members, left = (stats.get("serf", {}).get(name, "") for name in ("members", "left"))
+    return not (members.isdecimal() and left.isdecimal()) or int(members) - int(left) > 1
+
+
+def has_live_peer(members: Iterable[Member], own_name: str) -> bool:
+    """Return whether an agent lists another member as alive."""
+    return any(each.status is MemberStatus.ALIVE and each.name != own_name for each in members)
+
+
+def count_alive(stats: Stats) -> int:
+    """Return how many members have neither failed nor left, including the agent's own."""
+    counts = stats["serf"]
+    return int(counts["members"]) - int(counts["failed"]) - int(counts["left"])
