@@ -5,10 +5,7 @@ from __future__ import annotations
 import sys
 import time
 
-from twisted.internet.interfaces import (
-    IReactorCore,
-    IReactorTime,
-)
+from twisted.internet.interfaces import IReactorCore, IReactorTime
 
 
 def use_steady_clock(reactor: IReactorTime) -> None:
