@@ -157,3 +157,45 @@ class RestartTests(SerfCase):
         self.send_members({**MEMBER, "Name": "new"})
         self.assertEqual([member.name for member in view.select()], ["new"])
         view.stopService()
+
+
+class NeverSentTests(SerfCase):
+    heartbeat = math.inf
+
+    def make_changes(self) -> dict[str, Deferred[Any]]:
+        return {
+            "event": self.serf.event("deploy"),
+            "tags": self.serf.set_tags({"role": "web"}),
+            "force-leave": self.serf.force_leave("n2"),
+            "query": self.serf.query("load"),
+            "query for all": self.serf.query("load", expect="all"),
+        }
+
+    def assert_never_sent(self, calls: dict[str, Deferred[Any]], expected: bool) -> None:
+        for name, call in calls.items():
+            with case(name):
+                self.assertIs(self.failureResultOf(call, RequestTimeout).value.never_sent, expected)
+
+    def test_a_change_without_an_agent_was_never_sent_and_is_not_sent_later(self) -> None:
+        self.agent.lose()
+        self.endpoint.refuse()
+        calls = self.make_changes()
+        self.clock.advance(10)
+        self.assert_never_sent(calls, True)
+
+        self.agent = self.endpoint.accept_and_handshake()
+        self.assertEqual((self.agent.read_commands(), self.endpoint.waiting), ([], 0))
+
+    def test_a_change_that_a_silent_agent_has_got_is_in_doubt(self) -> None:
+        calls = self.make_changes()
+        while self.endpoint.waiting:
+            self.endpoint.accept_and_handshake()
+        self.clock.advance(10)
+        self.assert_never_sent(calls, False)
+
+    def test_a_read_that_waits_to_be_repeated_does_not_claim_to_be_unsent(self) -> None:
+        calls = {"members": self.serf.members()}
+        self.agent.lose()
+        self.endpoint.refuse()
+        self.clock.advance(10)
+        self.assert_never_sent(calls, False)
