@@ -1,4 +1,4 @@
-"""The program in docs/reliability.rst names the members that are gone, and no others."""
+"""The program in docs/partitions.rst names the members that are gone, and no others."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.helpers.code_blocks import documented_program
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import AuthenticationError
 
-PROGRAM = documented_program("docs/reliability.rst", "is gone")
+PROGRAM = documented_program("docs/partitions.rst", "is gone")
 
 
 class MemberIsGoneTests(SynchronousTestCase):
