@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.helpers.loop_cases import case
@@ -27,6 +29,19 @@ class ListenerTests(ViewCase):
         self.run_for(EVENT_DELAY)
         self.assertEqual(recorder.pop_changes(), [("n3", "alive", "failed")])
         self.assertEqual(len(self.flushLoggedErrors(RuntimeError)), 1)
+
+    def test_views_are_notified_in_the_order_of_their_starts(self) -> None:
+        notified: list[int] = []
+        views = [self.ready_view() for _ in range(20)]
+        for number, view in enumerate(views):
+            view.on_change(partial(lambda number, change: notified.append(number), number))
+        views[0].startService()  # it is already running
+        views[1].close()
+        views[1].startService()
+
+        self.nodes.fail("n3")
+        self.run_for(EVENT_DELAY)
+        self.assertEqual(notified, [0, *range(2, 20), 1])
 
     def test_on_change_returns_a_function_that_unsubscribes(self) -> None:
         view = self.ready_view()
