@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given, settings
+from txserf._core.rpc import commands
 from txserf._core.rpc.arguments import anchor_pattern, timeout_to_nanoseconds
 from txserf._support.checks import check_positive_int, check_seconds
 from txserf._support.text import did_you_mean
@@ -20,6 +21,7 @@ from txserf.errors import InvalidRequest
 PARTS = st.lists(
     st.sampled_from([*"ab||()[]^$-\\*", "\\Q", "\\E", "(?i)", "(?:", "[:alpha:]"]), max_size=9
 )
+MORE_PARTS = [*"a|()[]^-\\*+?{}", "\\Q", "\\E", "(?i)", "(?:", "{2}", "{,2}", "\\x{41}", "(?!"]
 
 
 class AnchorPatternTests(SynchronousTestCase):
@@ -51,6 +53,45 @@ class AnchorPatternTests(SynchronousTestCase):
                 else:
                     expected = original._compiled.fullmatch(text) is not None
                     self.assertEqual(compile_pattern(sent).matches(text), expected)
+
+
+class QueryPatternTests(SynchronousTestCase):
+    def check(self, pattern: str) -> None:
+        commands.QUERY.typed_arguments({"name": "load", "tags": {"role": pattern}})
+
+    def test_a_common_mistake_is_refused_with_its_cure(self) -> None:
+        for cure, patterns in {
+            r"repeats nothing; write \.\*": ["*", "*-web", "a|+", "(?:?)", "(?i)*", "(?P<n>{2})"],
+            "repeats a repetition": ["c++", "a**", "a*??", "a{2}{3}", "a?{1,}"],
+            "unmatched parenthesis": ["(web", "web)", r"\(web)", "[(]web)"],
+            "looks ahead or behind": ["(?!db).*", "(?=w).*", ".*(?<!b)", ".*(?<=b)"],
+        }.items():
+            for pattern in patterns:
+                with case(pattern), self.assertRaisesRegex(InvalidRequest, f"'role': .*{cure}"):
+                    self.check(pattern)
+
+    def test_it_is_also_refused_under_the_names_of_the_rpc(self) -> None:
+        with self.assertRaisesRegex(InvalidRequest, "FilterTags .* repeats nothing"):
+            commands.QUERY.arguments({"Name": "load", "FilterTags": {"role": "*"}})
+
+    def test_valid_patterns_that_look_like_mistakes_are_sent(self) -> None:
+        for pattern in (
+            *(r"\**", r"\\*", r"\(?!", "[*+(]", "[]*(]", r"\Q**(", r"[\d-[:alpha:](]", "^*"),
+            *("a*?", "a??", "a{2}?", "a*(?i)*", "(?i:a)*", "(?P<n>a)+"),
+            *("{", "{,2}", "a*{02}", "{a}+", r"\x{41}+", r"\p{Greek}{2}"),
+        ):
+            with case(pattern):
+                values = commands.QUERY.arguments({"Name": "load", "FilterTags": {"a": pattern}})
+                self.assertEqual(values["FilterTags"], {"a": pattern})
+
+    @given(parts=st.lists(st.sampled_from(MORE_PARTS), min_size=1, max_size=5))
+    @settings(max_examples=500)
+    def test_only_patterns_that_re2_refuses_are_refused(self, parts: list[str]) -> None:
+        pattern = "".join(parts)
+        try:
+            self.check(pattern)
+        except InvalidRequest:
+            self.assertRaises(BadPattern, compile_pattern, pattern)
 
 
 class SecondsTests(SynchronousTestCase):
