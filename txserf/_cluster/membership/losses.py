@@ -22,6 +22,7 @@ from collections import deque
 from typing import NamedTuple
 
 from txserf._core.rpc.model import Gap, Member, MemberStatus
+from txserf._core.rpc.peers import lists_only_itself
 from txserf._core.serf.watcher import Resync, Snapshot
 
 #: The number of LTimes whose events an agent keeps (``EventBuffer`` in Serf's ``config.go``).
@@ -81,7 +82,7 @@ class LossDetector:
         self._returned.clear()
 
     def _find_join(self, snapshot: Snapshot, now: float) -> Gap | None:
-        if len(snapshot.members) == 1:
+        if lists_only_itself(snapshot.members):
             if self._alone_since is None:
                 self._alone_since = now
             return None

@@ -1,19 +1,22 @@
 """
 The meanings of "the agent is alone", which differ in how they count failed and left peers.
 
-==========================  =========  ===========  ===========  ==========
-true if the peers are       none       all left     any failed   any alive
-==========================  =========  ===========  ===========  ==========
-`knows_only_itself`         yes        no           no           no
-`all_peers_have_left`       no         yes          no           no
-`may_have_live_peer`        no         no           yes          yes
-`has_live_peer`             no         no           no           yes
-==========================  =========  ===========  ===========  ==========
+=========================================  =====  =========  ===========  ==========
+true if the peers are                      none   all left   any failed   any alive
+=========================================  =====  =========  ===========  ==========
+`knows_only_itself`, `lists_only_itself`   yes    no         no           no
+`all_peers_have_left`                      no     yes        no           no
+`is_standalone`                            yes    yes        no           no
+`may_have_live_peer`                       no     no         yes          yes
+`has_live_peer`, `counts_live_peer`        no     no         no           yes
+=========================================  =====  =========  ===========  ==========
+
+Some read a list of members, and others ``stats``, which may be from another moment.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from txserf._core.rpc.model import Member, MemberStatus
 
@@ -21,14 +24,25 @@ Stats = Mapping[str, Mapping[str, str]]
 
 
 def knows_only_itself(stats: Stats) -> bool:
-    """Return whether an agent lists no peer at all, as before its first join."""
+    """Return whether an agent counts no peer at all, as before its first join."""
     return stats.get("serf", {}).get("members") == "1"
+
+
+def lists_only_itself(members: Collection[Member]) -> bool:
+    """Return whether an agent lists no peer at all, as before its first join."""
+    return len(members) <= 1
 
 
 def all_peers_have_left(members: Iterable[Member], own_name: str) -> bool:
     """Return whether an agent is the last of its cluster, because the others left on purpose."""
     statuses = {member.status for member in members if member.name != own_name}
     return statuses == {MemberStatus.LEFT}
+
+
+def is_standalone(members: Iterable[Member], own_name: str) -> bool:
+    """Return whether an agent lists no peer that is alive, or that has failed and may return."""
+    statuses = (MemberStatus.ALIVE, MemberStatus.FAILED)
+    return not any(each.status in statuses and each.name != own_name for each in members)
 
 
 def may_have_live_peer(stats: Stats) -> bool:
@@ -40,6 +54,11 @@ def may_have_live_peer(stats: Stats) -> bool:
 def has_live_peer(members: Iterable[Member], own_name: str) -> bool:
     """Return whether an agent lists another member as alive."""
     return any(each.status is MemberStatus.ALIVE and each.name != own_name for each in members)
+
+
+def counts_live_peer(stats: Stats) -> bool:
+    """Return whether an agent counts another member that has neither failed nor left."""
+    return count_alive(stats) > 1
 
 
 def count_alive(stats: Stats) -> int:
