@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet.defer import Deferred
+
+from tests.cluster.templates.template_case import TemplateCase
 from tests.helpers.folders import new_folder
-from tests.helpers.view_case import ViewCase
+from tests.helpers.view_case import EVENT_DELAY, ViewCase
 from txserf._app.config.templates import TemplateConfig
 from txserf._app.service.templates import TemplateService
 from txserf.errors import InvalidRequest
@@ -150,3 +153,53 @@ class TemplateServiceTests(ViewCase):
         self.run_for(0.5)
         self.assertIn("not connected", str(templates.why_not_ready))
         self.stop()
+
+
+class SlowReloadTests(TemplateCase):
+    """The templates are replaced while the reload "slow" of the files a and b is running."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.on_command = self.hold_command
+        self.templates = TemplateService(self.serf, self.configs(a="slow", b="slow"))
+        self.templates.startService()
+        self.addCleanup(self.templates.stopService)
+        self.run_for(EVENT_DELAY)
+        self.assertEqual(self.pop_commands(), ["slow"])
+        self.slow_reload: Deferred[bytes] = self.pending_commands.pop()
+        self.on_command = self.pass_command
+
+    def configs(self, **reloads: str) -> list[TemplateConfig]:
+        return [
+            TemplateConfig(str(self.source), str(self.folder / name), reload=reload)
+            for name, reload in reloads.items()
+        ]
+
+    def assert_reloads(self, *, before_its_end: list[str], after: list[str]) -> None:
+        self.run_for(1)
+        self.assertEqual(self.pop_commands(), before_its_end)
+        self.slow_reload.callback(b"")
+        self.run_for(1)
+        self.assertEqual(self.pop_commands(), after)
+
+    def test_only_the_templates_with_that_command_wait(self) -> None:
+        self.templates.replace(self.configs(c="slow", d="quick"))
+        self.assert_reloads(before_its_end=["quick"], after=["slow"])
+
+    def test_an_unchanged_file_gets_a_reload_of_its_own(self) -> None:
+        self.templates.replace(self.configs(a="slow", b="slow"))
+        self.assert_reloads(before_its_end=[], after=["slow"])
+
+    def test_the_groups_of_its_files_wait_although_they_have_new_commands(self) -> None:
+        self.templates.replace(self.configs(c="one", a="one", b="two", d="quick"))
+        self.assert_reloads(before_its_end=["quick"], after=["one", "two"])
+
+    def test_a_stop_waits_for_the_reload_of_a_template_that_was_removed(self) -> None:
+        for _ in range(2):
+            self.templates.replace([])
+        stopped = self.templates.stopService()
+        self.run_for(1)
+        self.assertNoResult(stopped)
+        self.slow_reload.callback(b"")
+        self.run_for(1)
+        self.successResultOf(stopped)
