@@ -59,6 +59,18 @@ def test_a_thread_of_the_app_does_not_change_the_exit_code(
     check(tmp_path, f'app = "{app}"', exit_code=exit_code)
 
 
-def test_the_check_requires_a_file(tmp_path: Path) -> None:
+def test_a_blank_file_is_refused_unless_it_has_a_comment(tmp_path: Path) -> None:
+    assert "my.toml is blank; restore it" in check(tmp_path, " \r\n", exit_code=2).stderr
+    check(tmp_path, "#")
+
+
+def test_plain_options_are_checked(tmp_path: Path) -> None:
+    result = run_python(tmp_path, *CHECK, "--handler", "user=true")
+    assert result.stdout == "the configuration is valid\n"
+    result = run_python(tmp_path, *CHECK, "--handler", "user=./missing", exit_code=2)
+    assert "./missing does not exist" in result.stderr
+
+
+def test_the_check_fails_if_there_is_nothing_to_check(tmp_path: Path) -> None:
     result = run_python(tmp_path, *CHECK, exit_code=2)
-    assert "--check-config needs --config FILE" in result.stderr
+    assert "nothing to check; add --config FILE" in result.stderr
