@@ -9,7 +9,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import globalLogPublisher
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
+from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
+from tests.helpers.shells import needs_dash
 from txserf._app.cli.main import main
 from txserf._app.cli.output import StderrLog
 from txserf._support import processes
@@ -26,8 +28,8 @@ class AdvertiseTests(CliCase):
         self.check: Deferred[bytes] = Deferred()
         return self.check
 
-    def advertise(self, *options: str) -> StartedCommand:
-        command = self.start("advertise", "http=80", "--check", "x", "--interval", "2", *options)
+    def advertise(self, *options: str, check: str = "x") -> StartedCommand:
+        command = self.start("advertise", "http=80", "--check", check, "--interval", "2", *options)
         self.addCleanup(lambda: command.cancel().addErrback(lambda f: f.trap(CancelledError)))
         self.advance(0.5)
         return command
@@ -52,6 +54,19 @@ class AdvertiseTests(CliCase):
         self.advertise()
         self.assertEqual(self.has_tag_after(False, True, False, True), [False, True, True, True])
         self.assertEqual(self.has_tag_after(False, False, True), [True, False, True])
+
+    @needs_dash
+    def test_a_check_that_would_always_pass_is_refused(self) -> None:
+        command = self.start("advertise", "http=80", "--check", "false &>/dev/null")
+        self.assertEqual(command.exit_code(within=1), 2)
+        self.assertIn("write >FILE 2>&1", command.errors)
+
+    @needs_dash
+    def test_a_redirection_of_bash_before_the_last_command_gets_a_warning(self) -> None:
+        log = Log(self)
+        self.advertise(check="date &>/dev/null; true")
+        self.assertEqual(self.has_tag_after(True), [True])
+        self.assertIn("--check has &>", "".join(log.texts))
 
     def test_only_changes_are_printed(self) -> None:
         command = self.advertise()

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.app.service.runners import run_python
+from tests.helpers.shells import needs_dash
 
 pytestmark = pytest.mark.subprocess
 
@@ -57,6 +58,18 @@ def test_a_thread_of_the_app_does_not_change_the_exit_code(
 ) -> None:
     (tmp_path / "ops.py").write_text(APP_WITH_A_THREAD)
     check(tmp_path, f'app = "{app}"', exit_code=exit_code)
+
+
+@needs_dash
+def test_redirections_of_bash_get_a_warning_unless_they_are_quoted(tmp_path: Path) -> None:
+    (tmp_path / "t.j2").write_text("text")
+    config = """
+        handler = ["user:a=date &>log", "user:b=bash -c 'date &>log'"]
+        template = [{source = "t.j2", destination = "out", reload = "date &>log"}]
+    """
+    handler, reload = check(tmp_path, config).stderr.splitlines()
+    assert "handler 'date &>log' has &>" in handler
+    assert "out: the reload has &>" in reload
 
 
 def test_a_blank_file_is_refused_unless_it_has_a_comment(tmp_path: Path) -> None:

@@ -1,0 +1,11 @@
+"""For tests that depend on which shell /bin/sh is."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+needs_dash = pytest.mark.skipif(
+    not os.path.realpath("/bin/sh").endswith("/dash"), reason="/bin/sh is not dash"
+)
