@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import json
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -32,12 +32,13 @@ class StartedCommand:
     """The output and the exit code of a command that was started."""
 
     def __init__(
-        self, case: CliCase, out: io.StringIO, result: Deferred[int], err: io.StringIO
+        self, case: CliCase, out: io.StringIO, coroutine: Coroutine, err: io.StringIO
     ) -> None:
         self._case = case
         self._out = out
         self._err = err
-        self._result = result
+        self._coroutine = coroutine
+        self._result = Deferred.fromCoroutine(coroutine)
 
     @property
     def output(self) -> str:
@@ -68,6 +69,13 @@ class StartedCommand:
         self._result.cancel()
         self._case.advance(0)
         return self._result
+
+    def discard(self) -> None:
+        """Do what the garbage collector does to a command that has not ended."""
+        self._out.close()
+        self._err.close()
+        self._result.addErrback(lambda failure: failure.trap(RuntimeError))  # if it is resumed
+        self._coroutine.close()
 
 
 class CliCase(SynchronousTestCase):
@@ -110,16 +118,16 @@ class CliCase(SynchronousTestCase):
             out = io.StringIO()
         err = io.StringIO()
 
-        def run_on_clock(command: Command, options: Mapping[str, Any]) -> Deferred[int]:
+        def run_on_clock(command: Command, options: Mapping[str, Any]) -> Coroutine:
             output = CommandOutput(self.clock, Console(out), out.write, options["output"])
             stderr_log = log or StderrLog(self.clock, err.write)
             context = CommandContext(self.clock, self.hosts, options["timeout"], output, stderr_log)
-            return Deferred.fromCoroutine(context.execute(command))
+            return context.execute(command)
 
         self.patch(runner, "run_in_reactor", run_on_clock)
-        result: Any = main(argv)
+        command = StartedCommand(self, out, main(argv), err)
         self.advance(0)
-        return StartedCommand(self, out, result, err)
+        return command
 
     def run_command(self, *argv: str, within: float = 0.2) -> StartedCommand:
         """Run a command that has to succeed within this many seconds."""
