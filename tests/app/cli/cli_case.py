@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.app.cli.wiretap import Wiretap
 from tests.helpers.fakes import LateClock
 from txserf._app.cli import runner
 from txserf._app.cli.context import Command, CommandContext
@@ -19,6 +20,8 @@ from txserf._app.cli.main import main
 from txserf._app.cli.output import CommandOutput, StderrLog
 from txserf._app.formatting.console import Console
 from txserf.embedded import EmbeddedCluster
+
+Execution = Coroutine[Any, Any, int]
 
 
 class Terminal(io.StringIO):
@@ -32,13 +35,13 @@ class StartedCommand:
     """The output and the exit code of a command that was started."""
 
     def __init__(
-        self, case: CliCase, out: io.StringIO, coroutine: Coroutine, err: io.StringIO
+        self, case: CliCase, out: io.StringIO, coroutine: Execution, err: io.StringIO
     ) -> None:
         self._case = case
         self._out = out
         self._err = err
         self._coroutine = coroutine
-        self._result = Deferred.fromCoroutine(coroutine)
+        self._result: Deferred[int] = Deferred.fromCoroutine(coroutine)
 
     @property
     def output(self) -> str:
@@ -107,6 +110,12 @@ class CliCase(SynchronousTestCase):
         self.cluster.failure_detection = 1000
         self.cluster.partition(names)
 
+    def tap(self, name: str = "n1") -> Wiretap:
+        """Let commands use only this agent, through a `Wiretap`."""
+        wiretap = Wiretap(self.cluster.agents[name])
+        self.hosts = [wiretap]
+        return wiretap
+
     def set_stdin(self, data: bytes) -> None:
         self.patch(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
 
@@ -118,14 +127,15 @@ class CliCase(SynchronousTestCase):
             out = io.StringIO()
         err = io.StringIO()
 
-        def run_on_clock(command: Command, options: Mapping[str, Any]) -> Coroutine:
+        def run_on_clock(command: Command, options: Mapping[str, Any]) -> Execution:
             output = CommandOutput(self.clock, Console(out), out.write, options["output"])
             stderr_log = log or StderrLog(self.clock, err.write)
             context = CommandContext(self.clock, self.hosts, options["timeout"], output, stderr_log)
             return context.execute(command)
 
         self.patch(runner, "run_in_reactor", run_on_clock)
-        command = StartedCommand(self, out, main(argv), err)
+        coroutine: Any = main(argv)
+        command = StartedCommand(self, out, coroutine, err)
         self.advance(0)
         return command
 

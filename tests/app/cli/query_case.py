@@ -3,25 +3,11 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
 
-from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
-from txserf._core.rpc.model import Member, QueryEvent
-from txserf.embedded._rpc import RPCSession
-
-
-def keep_listing(test: CliCase, name: str, **outdated: Any) -> None:
-    """Let the agents list a member with outdated fields, as if gossip had missed them."""
-    all_members = RPCSession._members_in_random_order
-
-    def outdated_members(session: RPCSession) -> list[Member]:
-        members = all_members(session)
-        return [replace(each, **outdated) if each.name == name else each for each in members]
-
-    test.patch(RPCSession, "_members_in_random_order", outdated_members)
+from txserf._core.rpc.model import QueryEvent
 
 
 class RolloutCase(CliCase):

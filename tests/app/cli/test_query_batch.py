@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from functools import partial
-from unittest import mock
 
 from twisted.internet.defer import CancelledError
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
+from tests.helpers.fakes import body_of
 from tests.helpers.loop_cases import case
-from txserf import Serf
 from txserf._app.cli.main import main
-from txserf._app.cli.selector import Selector
 from txserf._core.rpc.model import QueryEvent
 
 
 class BatchTests(CliCase):
-    def deploy(self, **answers: str | None) -> StartedCommand:
+    def deploy(self, *words: str, **answers: str | None) -> StartedCommand:
         """Start a deploy on five members, which answer ``ok`` unless *answers* says otherwise."""
         self.asked: list[str] = []
 
@@ -29,7 +27,7 @@ class BatchTests(CliCase):
         for name, agent in self.cluster.agents.items():
             agent.handle_query("deploy", partial(answer, name))
         self.advance(3)
-        return self.start("query", "deploy", "--batch", "2", "--timeout", "20", "-o", "json")
+        return self.start("query", "deploy", *words, "--batch=2", "--timeout=20", "-o", "json")
 
     def assert_stopped_at_n3(self, command: StartedCommand, outcome: str) -> None:
         self.assertCountEqual(self.asked, ["n1", "n2", "n3", "n4"])
@@ -76,15 +74,28 @@ class BatchTests(CliCase):
         self.assertEqual(command.exit_code(within=2), 1)
         self.assert_stopped_at_n3(command, "unknown")
 
-    def test_a_member_that_is_down_is_skipped_and_named(self) -> None:
+    def deploy_after_a_leave_and_a_failure(self, *words: str) -> StartedCommand:
         self.cluster.leave("n2")
         self.cluster.fail("n3")
         self.advance(15)
-        command = self.deploy()
-        self.assertEqual(command.exit_code(within=2), 0)
+        return self.deploy(*words)
+
+    def test_a_failed_member_gives_exit_code_3_after_the_live_ones_were_served(self) -> None:
+        command = self.deploy_after_a_leave_and_a_failure("--yes")
+        self.assertEqual(command.exit_code(within=2), 3)
+        self.assertEqual(command.json["succeeded"], ["n1", "n4", "n10"])
+        self.assertEqual(command.json["skipped"], ["n2", "n3"])
         self.assertIn("skipping n3, which is down", command.errors)
         self.assertIn("txserf: skipped: n2, n3\n", command.errors)
-        self.assertEqual(command.json["skipped"], ["n2", "n3"])
+        self.assertRegex(command.errors, "skipped n3, which had failed; .* the selector alive")
+
+    def test_the_selector_alive_leaves_out_a_failed_member_on_purpose(self) -> None:
+        command = self.deploy_after_a_leave_and_a_failure("alive")
+        self.assertEqual(command.exit_code(within=2), 0)
+
+    def test_a_member_that_has_left_or_is_not_selected_does_not_change_the_exit_code(self) -> None:
+        command = self.deploy_after_a_leave_and_a_failure("name!=n3")
+        self.assertEqual((command.exit_code(within=2), command.json["skipped"]), (0, ["n2"]))
 
     def test_a_member_that_dies_in_its_batch_has_failed(self) -> None:
         command = self.deploy(n3=None)
@@ -95,9 +106,10 @@ class BatchTests(CliCase):
         self.assertIn("no answer from n3 (the member has failed)\n", command.errors)
 
     def test_the_answers_of_a_batch_are_relayed(self) -> None:
-        with mock.patch.object(Serf, "query", autospec=True, side_effect=Serf.query) as query:
-            self.assertEqual(self.deploy().exit_code(within=2), 0)
-        self.assertEqual(query.call_args.kwargs["relay_factor"], 2)
+        wiretap = self.tap()
+        self.assertEqual(self.deploy().exit_code(within=2), 0)
+        queries = [body_of(request) for request in wiretap.requests if request.command == "query"]
+        self.assertEqual([query["RelayFactor"] for query in queries], [2, 2, 2])
 
     def test_the_error_for_too_many_names_suggests_a_smaller_batch(self) -> None:
         for number in range(12):
@@ -125,13 +137,10 @@ class BatchTests(CliCase):
         for number in range(300):
             self.cluster.add(f"web{number}").handle_query("deploy", lambda query: "ok")
         self.advance(3)
-        counter = mock.patch.object(
-            Selector, "matches", autospec=True, side_effect=Selector.matches
-        )
-        with counter as matches:
-            command = self.start("query", "deploy", "web.*", "--batch", "10")
-            self.assertEqual(command.exit_code(within=10), 0)
-        self.assertLess(matches.call_count, 15 * 300)
+        wiretap = self.tap()
+        command = self.start("query", "deploy", "web.*", "--batch", "10")
+        self.assertEqual(command.exit_code(within=10), 0)
+        self.assertLess(wiretap.members_read, 10 * 300)
 
     def test_a_batch_is_also_checked_between_two_lists_of_a_large_cluster(self) -> None:
         def move_the_next(query: QueryEvent) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.app.cli.cli_case import StartedCommand
-from tests.app.cli.query_case import RolloutCase, keep_listing
+from tests.app.cli.query_case import RolloutCase
 
 
 class ChangedTagsTests(RolloutCase):
@@ -123,8 +123,8 @@ class ChangedTagsTests(RolloutCase):
         self.assert_only_web1_was_asked(command, not_asked=[], skipped=["web3"])
 
     def assert_web2_ignores_the_query_with(self, tags: dict[str, str]) -> None:
+        self.tap().outdated["web2"] = {"Tags": {"role": "web", "zone": "a"}}
         command = self.deploy("zone=a")
-        keep_listing(self, "web2", _tags={"role": "web", "zone": "a"})
         self.cluster.restart("web2", tags)
         self.advance(1)
         self.answer.callback("ok")
@@ -223,7 +223,7 @@ class NewcomerTests(RolloutCase):
         self.cluster.restart("n2", {"role": "web"})
         self.advance(3)
         self.answer.callback("ok")
-        self.assertEqual(command.exit_code(within=1), 0)
+        self.assertEqual(command.exit_code(within=1), 3)
         self.assert_groups(command, succeeded=["web1"], skipped=["web4", "n2"])
 
     def deploy_past_a_newcomer(self) -> StartedCommand:
@@ -286,7 +286,7 @@ class NewcomerTests(RolloutCase):
             self.cluster.leave(name)
             self.advance(3)
             self.run_command("force-leave", name, "--prune", within=5)
-        command = self.start("query", "deploy", "--batch=1", "--timeout=20", "-o", "json")
+        command = self.start("query", "deploy", "n1", "n.*", "--batch=1", "--timeout=20", "-ojson")
         self.advance(1)
         self.cluster.add("new")
         self.advance(1)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
-from tests.app.cli.query_case import keep_listing
 from txserf._core.rpc.model import QueryEvent
 
 
@@ -99,7 +98,7 @@ class RetryTests(CliCase):
 
     def test_a_database_ignores_the_retry_even_if_our_agent_still_lists_a_web_server(self) -> None:
         self.cluster.restart("n2", {"role": "db"})
-        keep_listing(self, "n2", _tags={"role": "web"})
+        self.tap().outdated["n2"] = {"Tags": {"role": "web"}}
         command = self.deploy_that_misses_n2("--retry", "role=web")
         self.cluster.heal()
         self.assertEqual(command.exit_code(within=50), 3)

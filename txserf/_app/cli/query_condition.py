@@ -1,36 +1,53 @@
-"""``txserf query --wait``: what the members of a batch must match before a rollout continues."""
+"""``txserf query --wait``: what members must match before a rollout continues."""
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Sequence
 
 import click
 
 from txserf._app.cli.selector import Selector
+from txserf._cluster.membership.patterns import compile_pattern
 from txserf._core.rpc.model import Member
+from txserf.errors import InvalidRequest
 
 
 class WaitCondition:
     """
-    The selectors of ``--wait``, and the status ``alive``.
+    The selectors of ``--wait``, and the status ``alive``. A value also matches its exact text.
 
-    :raises click.UsageError: for a word that no deploy can bring about, such as a name.
+    :param hold: the seconds for which a member must match without a break.
+    :raises click.UsageError: for a word that no deploy can bring about, such as a name, and for
+        words that cannot tell a new release from a dead one.
     """
 
-    def __init__(self, words: Sequence[str]) -> None:
-        self.words = words
-        self.selector = Selector(words)
-
-        by_tag: dict[str, list[str]] = {}
-        for word in dict.fromkeys(["alive", *words]):
+    def __init__(self, words: Sequence[str], hold: float) -> None:
+        alternatives: dict[str, list[str]] = {}  # by tag
+        exclusions: list[str] = []  # each must hold
+        for word in dict.fromkeys(words):
+            if word == "alive":
+                continue
             tag, equals, _ = word.partition("=")
-            if not equals and word != "alive":
+            if not equals:
                 raise click.UsageError(f"--wait needs TAG=PATTERN or TAG!=PATTERN, not {word!r}")
             if word != word.strip():  # as from a file with CRLF; no member would ever match
                 raise click.UsageError(f"--wait {word!r} begins or ends with a blank; remove it")
-            key = word if tag.endswith("!") else tag + equals  # each exclusion must hold
-            by_tag.setdefault(key, []).append(word)
-        self._parts = {" or ".join(part): Selector(part) for part in by_tag.values()}
+            if tag.endswith("!"):
+                exclusions.append(word)
+            else:
+                _check_pattern(word)
+                alternatives.setdefault(tag, []).append(word)
+
+        self.hold = hold
+        self.selector = Selector(words)
+        if not alternatives:
+            _check_lone_exclusions(exclusions)
+
+        self._parts = {word: Selector([word]) for word in ["alive", *exclusions]}
+        for part in alternatives.values():
+            self._parts[" or ".join(part)] = Selector([*part, *map(_escape_value, part)])
 
     def find_mismatches(self, names: Sequence[str], members: Sequence[Member]) -> dict[str, str]:
         """Return a reason for each of the *names* that does not match, or is not a member."""
@@ -44,3 +61,26 @@ class WaitCondition:
             if missed:
                 reasons[name] = f"does not match {' and '.join(missed)}"
         return reasons
+
+
+def _check_pattern(word: str) -> None:
+    try:
+        compile_pattern(word.partition("=")[2])
+    except InvalidRequest as error:
+        cure = f"to wait for exactly this text, write {shlex.quote(_escape_value(word))}"
+        raise click.UsageError(f"--wait: {error}; {cure}") from None
+
+
+def _check_lone_exclusions(exclusions: list[str]) -> None:
+    for word in exclusions:
+        if word.partition("=")[2] != ".*":
+            raise click.UsageError(
+                f"--wait {word!r} also matches a dead service, which has no tag; "
+                "add a --wait TAG=PATTERN that only a working service matches, "
+                "or if your job ends by deleting a tag, write 'TAG!=.*'"
+            )
+
+
+def _escape_value(word: str) -> str:
+    tag, _, value = word.partition("=")
+    return f"{tag}={re.escape(value)}"
