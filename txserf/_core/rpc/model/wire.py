@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec import Struct
 
 from txserf._core.rpc.model.events import MemberEvent
 from txserf._core.rpc.model.results import Coordinate
-
-if TYPE_CHECKING:
-    pass
 
 
 def to_wire(value: Struct) -> dict[str, Any]:
