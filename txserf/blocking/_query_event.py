@@ -20,7 +20,7 @@ class QueryEvent(model.QueryEvent, frozen=True):
 
 def make_thread_safe(item: Any) -> Any:
     """Return an item that any thread can use. Only a query needs a replacement."""
-    if not isinstance(item, model.QueryEvent):
+    if type(item) is not model.QueryEvent:
         return item
     thread = reactor_thread()
     query = QueryEvent(item.id, item.name, item.payload, item.ltime)
