@@ -11,7 +11,7 @@ from sphinx.util.typing import ExtensionMetadata
 import txserf
 
 # The reference uses the names that programs import, not those of the defining modules.
-FULL_NAMES = {name: f"txserf.{name}" for name in txserf.__all__}
+FULL_NAMES = {name: f"txserf.{name}" for name in vars(txserf)["__all__"]}
 
 # Names of Twisted that pages and docstrings use without their module.
 TWISTED_NAMES = {

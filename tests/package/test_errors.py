@@ -90,7 +90,7 @@ class HierarchyTests(SynchronousTestCase):
         for error_type in BASES:
             self.assertIs(getattr(txserf, error_type.__name__), error_type)
             self.assertIsInstance(error_type(), error_type)
-            self.assertIn(error_type.__name__, txserf.__all__)
+            self.assertIn(error_type.__name__, vars(txserf)["__all__"])
 
 
 def duplicates(error: BaseException) -> dict[str, Any]:
