@@ -15,7 +15,8 @@ from tests.integration.contract.harness import (
     on_agents,
 )
 
-REFUSED = "Failed to join 127.0.0.1: dial tcp 127.0.0.1:1: connect: connection refused"
+# Newer releases of memberlist begin their errors with a lowercase letter, so we ignore the case.
+REFUSED = "failed to join 127.0.0.1: dial tcp 127.0.0.1:1: connect: connection refused"
 REFUSED_BY_NEWER = REFUSED.replace("join 127.0.0.1:", "join 127.0.0.1:1:")
 
 
@@ -69,7 +70,7 @@ async def test_an_agent_joins_itself(single: Harness) -> None:
         (["127.0.0.1:1"], join_error(REFUSED)),
         (
             ["a:b:c", "n9/127.0.0.1:1"],
-            join_error("Failed to resolve a:b:c: lookup a:b:c: no such host", REFUSED),
+            join_error("failed to resolve a:b:c: lookup a:b:c: no such host", REFUSED),
         ),
     ],
     ids=repr,
@@ -80,7 +81,7 @@ async def test_a_join_that_fails_names_each_address(
 ) -> None:
     client = await shared.connect()
     refused = await client.call("join", {"Existing": existing})
-    assert refused.error.replace(REFUSED_BY_NEWER, REFUSED) == error
+    assert refused.error.lower().replace(REFUSED_BY_NEWER, REFUSED) == error
     assert refused.body == {"Num": 0}
 
 
@@ -158,7 +159,7 @@ async def test_a_slow_join_times_out_and_blocks_only_its_connection(pair: Harnes
             with pair.assert_duration(minimum=0.0, maximum=0.1):
                 await other.check_call("members")
             error, body = await client.reply("join", join)
-        assert error.startswith("1 error occurred:\n\t* Failed to join 127.0.0.1:")
+        assert error.lower().startswith("1 error occurred:\n\t* failed to join 127.0.0.1:")
         assert error.endswith("i/o timeout\n\n")
         assert body == {"Num": 0}
         await client.reply("stop", next_request)

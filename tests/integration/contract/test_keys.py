@@ -101,8 +101,8 @@ async def test_keys_are_installed_used_and_removed_on_all_nodes(encrypted: Harne
     [
         ("install-key", "", "key size must be 16, 24 or 32 bytes"),
         ("install-key", "AAAA", "key size must be 16, 24 or 32 bytes"),
-        ("use-key", KEY, "Requested key is not in the keyring"),
-        ("remove-key", "the primary one", "Removing the primary key is not allowed"),
+        ("use-key", KEY, "requested key is not in the keyring"),
+        ("remove-key", "the primary one", "removing the primary key is not allowed"),
     ],
 )
 @on_agents
@@ -113,6 +113,9 @@ async def test_all_nodes_refuse_an_unusable_key(
     if key == "the primary one":
         (key,) = await list_keys(client)
     refused = await ask_all(client, command, {"Key": key})
+    # Newer releases of memberlist begin their errors with a lowercase letter.
+    messages = {node: text.lower() for node, text in refused.body["Messages"].items()}
+    refused.body["Messages"] = messages
     assert refused == (FAILED, key_reply(message=message, errors=2))
 
 

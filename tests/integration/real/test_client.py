@@ -33,7 +33,7 @@ async def test_chained_commands_are_answered_in_order(
     assert [member["Name"] for member in filtered.body["Members"]] == ["n2"]
     assert coordinate.body["Ok"]
     assert event.is_success
-    assert "Failed to join" in join.error
+    assert "failed to join" in join.error.lower()
     assert join.body == {"Num": 0}
     assert respond.error == "No pending queries matching ID"
 
