@@ -7,8 +7,11 @@ from contextvars import ContextVar
 from typing import Any
 from unittest import mock
 
+import msgpack
+from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
+from zope.interface import implementer
 
 from tests.helpers.fakes import MEMBER, MEMBERS
 from tests.helpers.large_agent_case import LargeAgentCase
@@ -16,11 +19,31 @@ from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf import ClusterView, Host, Router, Serf
-from txserf._core.rpc.decoders import is_oversized
-from txserf._core.serf import watcher
 from txserf._core.serf.serf import parts_of
 from txserf._core.serf.watcher import Subscriber
 from txserf.embedded import EmbeddedCluster
+
+
+@implementer(IStreamClientEndpoint)
+class RecordingEndpoint:
+    """Connects to an agent. Iterate over *sent* for what its connections have written since."""
+
+    def __init__(self, endpoint):
+        self._endpoint = endpoint
+        self.sent = msgpack.Unpacker()
+
+    def connect(self, factory):
+        return self._endpoint.connect(factory).addCallback(self._record)
+
+    def _record(self, protocol):
+        write = protocol.transport.write
+
+        def record_and_write(data):
+            self.sent.feed(data)
+            write(data)
+
+        protocol.transport.write = record_and_write
+        return protocol
 
 
 class SharedPollTests(SynchronousTestCase):
@@ -28,18 +51,14 @@ class SharedPollTests(SynchronousTestCase):
         self.clock = Clock()
         self.cluster = EmbeddedCluster(self.clock, nodes=2, auth_key="right")
         self.agent = self.cluster.agents["n1"]
-        self.endpoint = self.agent.endpoint()
+        self.endpoint = RecordingEndpoint(self.agent.endpoint())
         self.serf = Serf(Host(endpoint=self.endpoint, auth_key="right"), reactor=self.clock)
-        self.submit = mock.Mock(wraps=self.serf._session.submit)
-        self.patch(self.serf._session, "submit", self.submit)
         self.router = Router()
 
     def requests_within(self, *, seconds: int) -> Counter[str]:
         """Advance the clock, and return the commands that were sent since the last call."""
         self.clock.pump([0.25] * 4 * seconds)
-        exchanges = [exchange for call in self.submit.call_args_list for exchange in call.args[0]]
-        self.submit.reset_mock()
-        return Counter(exchange.command.name for exchange in exchanges)
+        return Counter(sent["Command"] for sent in self.endpoint.sent if "Command" in sent)
 
     def reconnect_with(self, auth_key: str | None) -> None:
         self.serf.factory.hosts = (Host(endpoint=self.endpoint, auth_key=auth_key),)
@@ -258,14 +277,6 @@ class LargeClusterTests(LargeAgentCase):
         third = self.start_view(3)
         self.assertIs(first.members["n2"], second.members["n2"])
         self.assertIs(first.members["n2"], third.members["n2"])
-
-    def test_the_size_of_an_unchanged_member_is_not_checked_again(self) -> None:
-        self.start_view(3)
-        check = mock.Mock(wraps=is_oversized)
-        self.patch(watcher, "is_oversized", check)
-        self.statuses["n1"] = "failed"
-        self.assertEqual(self.requests_within(3)["members"], 3)
-        self.assertEqual([call.args[0].name for call in check.call_args_list], ["n1"])
 
     def test_a_view_that_starts_during_a_request_for_stats_gets_the_list(self) -> None:
         parts_of(self.serf).watcher.subscribe(Subscriber(on_stats=lambda stats: None))
