@@ -1,4 +1,4 @@
-"""With several hosts, ``tags``, ``join`` and ``leave`` reach only the first one."""
+"""With several hosts, ``tags``, ``leave`` and most joins reach only the first one."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.fakes import Endpoint, body_of
+from tests.helpers.fakes import MEMBERS, Endpoint, body_of
 from tests.helpers.loop_cases import case
 from txserf import (
     AuthenticationError,
@@ -45,7 +45,6 @@ class FirstHostTests(SynchronousTestCase):
             ("join", lambda: self.serf.join(["c"])),
             ("leave", self.serf.leave),
             ("tags", lambda: self.client.tags(Tags={"drain": "yes"}).request()),
-            ("join", lambda: self.client.join(Existing=["c"]).request()),
             ("leave", lambda: self.client.leave().request()),
         ]
 
@@ -62,6 +61,53 @@ class FirstHostTests(SynchronousTestCase):
                 agent.reply(agent.expect_request(command).seq, body)
                 self.successResultOf(result)
                 agent.finish_closing()
+        self.assert_second_is_untouched()
+
+    def test_a_chain_without_tags_or_leave_sends_its_join_to_the_connected_agent(self) -> None:
+        result = self.client.members().join(Existing=["c"]).request()
+        shared = self.second.agents[1]
+        shared.reply(shared.expect_request("members").seq, MEMBERS)
+        agent = self.second.accept_and_handshake()
+        agent.reply(agent.expect_request("join").seq, {"Num": 1})
+        self.assertTrue(self.successResultOf(result).is_success)
+        self.assertEqual(self.first.waiting, 0)
+
+    def test_such_a_join_follows_a_failover(self) -> None:
+        client = Client([self.first, self.second], auto_reconnect=True, reactor=self.clock)
+        client.connect().factory.jitter = 0
+        lost = self.first.accept_and_handshake()
+        result = client.members().join(Existing=["c"]).request()
+        lost.lose()
+
+        shared = self.second.accept_and_handshake()
+        shared.reply(shared.expect_request("members").seq, MEMBERS)
+        agent = self.second.accept_and_handshake()
+        agent.reply(agent.expect_request("join").seq, {"Num": 1})
+        self.assertTrue(self.successResultOf(result).is_success)
+
+    def test_the_joins_of_one_chain_do_not_reach_two_agents(self) -> None:
+        client = Client([self.first, self.second], auto_reconnect=True, reactor=self.clock)
+        client.connect().factory.jitter = 0
+        self.first.refuse()
+        lost = self.second.accept_and_handshake()
+        result = client.join(Existing=["c"]).members().join(Existing=["d"]).request()
+        agent = self.second.accept_and_handshake()
+        agent.reply(agent.expect_request("join").seq, {"Num": 1})
+        lost.lose()
+
+        shared = self.first.accept_and_handshake()
+        shared.reply(shared.expect_request("members").seq, MEMBERS)
+        error = self.failureResultOf(result, ConnectionLost).value
+        self.assertIn("join: not sent, because txserf has switched from second", str(error))
+
+    def test_a_join_stays_with_the_tags_or_the_leave_of_its_chain(self) -> None:
+        for queue_change in (self.client.tags, self.client.leave):
+            with case(queue_change.__name__):
+                self.client.join(Existing=["c"])
+                result = queue_change().request()
+                self.first.refuse()
+                error = self.failureResultOf(result, ConnectError).value
+                self.assertIn("join: not sent, because it goes only to the first host", str(error))
         self.assert_second_is_untouched()
 
     def test_the_error_names_a_first_host_that_is_down(self) -> None:
