@@ -7,23 +7,23 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.loop_cases import case
-from txserf._core.client.requests import REQUESTS, RESPONSES, Response, Responses
-from txserf._core.rpc.commands import BY_NAME, TABLE
+from txserf._core.client.requests import Request, Response, Responses
+from txserf._core.rpc.commands import BY_NAME
 
 
 def make_response(name: str, error: str = "", body: Any = None, **arguments: Any) -> Response:
     command = BY_NAME[name]
-    request = REQUESTS[name](command, 7, command.arguments(arguments))
-    return RESPONSES[name](request, error, body)
+    request = Request(command, 7, command.arguments(arguments))
+    return Response(request, error, body)
 
 
 class ResponseTests(SynchronousTestCase):
-    def test_every_command_has_classes_that_are_named_after_it(self) -> None:
-        for command in TABLE:
-            with case(command.name):
-                name = command.name.replace("-", " ").title().replace(" ", "")
-                self.assertEqual(REQUESTS[command.name].__name__, f"Request{name}")
-                self.assertEqual(RESPONSES[command.name].__name__, f"Response{name}")
+    def test_a_repr_is_named_after_the_command(self) -> None:
+        self.assertEqual(
+            repr(make_response("force-leave", Node="n2")),
+            "<ResponseForceLeave: <RequestForceLeave: force-leave, 7, "
+            "{'Node': 'n2', 'Prune': False}>, {'Seq': 7, 'Error': ''}>",
+        )
 
     def test_a_join_is_a_success_if_at_least_one_address_was_joined(self) -> None:
         for body, success in (

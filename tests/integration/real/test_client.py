@@ -58,7 +58,7 @@ async def test_a_watch_receives_events_until_its_callback_stops_it(
     for payload in payloads:
         client.event(Name="watched", Payload=payload)
     await client.request()
-    assert [type(response).__name__ for response in await watch] == ["ResponseStream"]
+    assert [response.body for response in await watch] == [None]  # the reply, without records
     assert [record["Payload"] for record in recorder.records] == payloads
     assert (await client.members().request()).is_success
 

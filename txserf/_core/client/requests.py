@@ -30,7 +30,9 @@ class Request(msgspec.Struct, eq=False):
         return _unpickle_request, (self.command.name, self.seq, self.values)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__}: {self.command.name}, {self.seq}, {self.values}>"
+        return (
+            f"<Request{_repr_name(self.command)}: {self.command.name}, {self.seq}, {self.values}>"
+        )
 
 
 class Response(msgspec.Struct, eq=False):
@@ -69,11 +71,14 @@ class Response(msgspec.Struct, eq=False):
         return self.body is not None and succeeded(self.body)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__}: {self.request!r}, {self.header}>"
+        return f"<Response{_repr_name(self.request.command)}: {self.request!r}, {self.header}>"
 
 
 class ResponseStreamResult(Response, eq=False):
     """A record of a stream, a monitor or a query."""
+
+    def __repr__(self) -> str:
+        return f"<ResponseStreamResult: {self.request!r}, {self.header}>"
 
 
 class Responses(list[Response]):
@@ -87,20 +92,10 @@ class Responses(list[Response]):
         return all(response.is_success for response in self)
 
 
-def _make_subclasses(base: type) -> dict[str, Any]:
-    """Create a subclass for every command, named after it, for a readable repr."""
-    subclasses = {}
-    for command in commands.TABLE:
-        name = base.__name__ + command.name.title().replace("-", "")
-        subclass = type(name, (base,), {"__module__": __name__})
-        globals()[name] = subclass  # so that pickle finds it
-        subclasses[command.name] = subclass
-    return subclasses
+def _repr_name(command: Command) -> str:
+    """Return a command's name as in serf-python's classes, such as ``ForceLeave``."""
+    return command.name.title().replace("-", "")
 
 
-REQUESTS: dict[str, type[Request]] = _make_subclasses(Request)
-RESPONSES: dict[str, type[Response]] = _make_subclasses(Response)
-
-
-def _unpickle_request(wire: str, seq: int, values: Mapping[str, Any]) -> Request:
-    return REQUESTS[wire](commands.BY_NAME[wire], seq, values)
+def _unpickle_request(name: str, seq: int, values: Mapping[str, Any]) -> Request:
+    return Request(commands.BY_NAME[name], seq, values)
