@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from twisted.internet.interfaces import IDelayedCall
@@ -62,7 +64,7 @@ class SigtermListener:
     def doRead(self) -> None:
         was_ours, self._was_ours = self._was_ours, self._is_ours()
         numbers = self._pipe.read(4096) or b""
-        if signal.SIGTERM in numbers and was_ours and self._is_ours():
+        if signal.SIGTERM in numbers and was_ours and self._is_ours() and not _is_blocked():
             self._reactor.callLater(_INTERVAL, self._on_signal)
         if self._is_listening and not (self._timer and self._timer.active()):
             self._timer = self._reactor.callLater(_INTERVAL, self.doRead)
@@ -75,6 +77,14 @@ class SigtermListener:
 
     def connectionLost(self, reason: object) -> None:
         """Do nothing, because nobody closes the pipe."""
+
+
+def _is_blocked() -> bool:
+    """Return whether the main thread has put SIGTERM off with a signal mask. Only Linux tells."""
+    with suppress(OSError):
+        if match := re.search(rb"SigBlk:\s*(\w+)", Path("/proc/self/status").read_bytes()):
+            return bool(int(match[1], 16) & 1 << (signal.SIGTERM - 1))
+    return False
 
 
 def _replace_wakeup_fd(old: int, new: int) -> bool:
