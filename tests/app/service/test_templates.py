@@ -6,8 +6,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from tests.cluster.templates.template_case import TemplateCase
 from tests.helpers.folders import new_folder
+from tests.helpers.template_case import TemplateCase
 from tests.helpers.view_case import EVENT_DELAY, ViewCase
 from txserf._app.config.templates import TemplateConfig
 from txserf._app.service.templates import TemplateService

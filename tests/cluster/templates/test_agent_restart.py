@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cluster.templates.template_case import TemplateCase
+from tests.helpers.template_case import TemplateCase
 from tests.helpers.view_case import EVENT_DELAY
 
 NAMES = "n1\nn2\nn3\n"
