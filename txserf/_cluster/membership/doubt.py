@@ -15,9 +15,6 @@ _DOUBTFUL_SCORE = 4
 # Seconds after which ``stats`` say nothing about an agent, which may be frozen.
 _MAX_STATS_AGE = 3.0
 
-# Seconds in which a program may ask for jobs without a warning, before the members are first read.
-_START_TIME = 3.0
-
 _UNREACHABLE = "the agent is unreachable, or refuses the RPC key"
 _ALONE = "the agent is alone, or cut off from the other members"
 _OLD_STATS = (
@@ -51,11 +48,9 @@ class DoubtLog:
 
     def __init__(self) -> None:
         self._doubt: str | None = None
-        self._not_ready_since: float | None = None
 
     def report(self, doubt: str | None) -> None:
         """Log the result of `find_doubt` if it is news."""
-        self._not_ready_since = None
         previous, self._doubt = self._doubt, doubt  # one step, because threads may call this
         if doubt == previous:
             return
@@ -63,11 +58,3 @@ class DoubtLog:
             _log.info("owns() is no longer in doubt")
         else:
             _log.warn("owns() is false while {doubt}", doubt=doubt)
-
-    def report_not_ready(self, now: float) -> None:
-        """Warn if the view stays without members. A moment is normal at the start and the end."""
-        since = self._not_ready_since
-        if since is None:
-            self._not_ready_since = now
-        elif now >= since + _START_TIME:
-            self.report(_UNREACHABLE)
