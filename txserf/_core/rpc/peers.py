@@ -30,7 +30,7 @@ def knows_only_itself(stats: Stats) -> bool:
 
 def lists_only_itself(members: Collection[Member]) -> bool:
     """Return whether an agent lists no peer at all, as before its first join."""
-    return len(members) <= 1
+    return len(members) == 1
 
 
 def all_peers_have_left(members: Iterable[Member], own_name: str) -> bool:
