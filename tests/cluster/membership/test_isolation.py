@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
+from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
 from tests.helpers.log import Log
@@ -12,7 +13,7 @@ from tests.helpers.view_case import ViewCase
 from txserf import Router
 from txserf._cluster.membership.trust import Trust
 from txserf._cluster.membership.view import trust_of
-from txserf._core.rpc.model import Gap
+from txserf._core.rpc.model import Gap, MemberStatus
 from txserf._core.serf.durable_stream import DurableStream
 
 
@@ -35,6 +36,17 @@ class DetectionTests(ViewCase):
         self.run_for(60.0)
         self.assertEqual(isolated, [True] * 7)
         self.assertLess(self.query.call_count, 7)
+
+    def test_a_leaving_agent_with_one_live_peer_is_not_isolated(self) -> None:
+        isolated = self.record_isolation(size=4)
+        self.nodes.fail("n3")
+        self.nodes.fail("n4")
+        self.run_for(20.0)
+        own, *peers = self.read_members().values()
+        members = [replace(own, status=MemberStatus.LEAVING), *peers]
+        self.patch(self.serf, "members", lambda: succeed(members))
+        self.run_for(2.0)
+        self.assertEqual(isolated, [False] * 3)
 
     def test_one_of_three_is_isolated_with_the_low_score_of_a_real_agent(self) -> None:
         isolated = self.record_isolation(size=3)
