@@ -30,6 +30,12 @@ class DrainTests(RouterCase):
         self.successResultOf(waiting)
         self.assertEqual(advertisement.tags, {"load": "2"})
 
+    def test_the_first_advertisement_of_a_program_sets_nothing_either(self) -> None:
+        self.begin_drain()
+        self.serf.advertise({"load": "1"})
+        self.advance(2.0)
+        self.assertEqual(self.cluster.agents["n1"].tags, {})
+
     def test_a_loop_that_only_advertises_cannot_block_the_reactor(self) -> None:
         self.serf.advertise({"load": "1"})
         self.begin_drain()
