@@ -1,0 +1,42 @@
+"""
+Recognizes txserf's own queries in the agent's stream, because the history already has them.
+
+Such an *echo* can arrive after the query has ended, if the agent was frozen or ran a slow script.
+"""
+
+from __future__ import annotations
+
+from twisted.internet.interfaces import IReactorTime
+
+# Seconds for which an echo is expected.
+_ECHO_TIME = 300.0
+
+# The same after a gap. The echo is probably lost, unless the agent has just woken up.
+_ECHO_TIME_AFTER_GAP = 5.0
+
+
+class Echoes:
+    """The echoes that have not arrived yet."""
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+        self._expected: list[tuple[tuple[str, bytes], float]] = []  # queries with their deadlines
+
+    def expect(self, name: str, payload: bytes) -> None:
+        """Expect one echo of a query."""
+        self._expected.append(((name, payload), self._clock.seconds() + _ECHO_TIME))
+
+    def take(self, name: str, payload: bytes) -> bool:
+        """Return whether an echo of this query is expected, and expect it no longer."""
+        now = self._clock.seconds()
+        self._expected = [(query, until) for query, until in self._expected if until > now]
+        for index, (query, _) in enumerate(self._expected):
+            if query == (name, payload):
+                del self._expected[index]
+                return True
+        return False
+
+    def gap_received(self) -> None:
+        """Expect all echoes now, or never."""
+        deadline = self._clock.seconds() + _ECHO_TIME_AFTER_GAP
+        self._expected = [(query, deadline) for query, _ in self._expected]
