@@ -10,7 +10,7 @@ from twisted.internet.defer import succeed
 
 from tests.app.web.browser import Page
 from tests.app.web.page_fixtures import *  # noqa: F403  # pytest finds fixtures by their names
-from tests.app.web.page_fixtures import Serve
+from tests.app.web.page_fixtures import Serve, also_in_firefox
 from tests.app.web.served_page import (
     event_rows,
     open_details,
@@ -103,6 +103,7 @@ async def test_the_details_name_the_new_agent_after_a_failover(
     await page.wait_for_text("#details-facts", "from n2")
 
 
+@also_in_firefox
 @in_reactor
 async def test_a_restart_of_txserf_hides_no_event_and_invents_no_gap(serve: Serve) -> None:
     server = serve()
@@ -146,6 +147,7 @@ async def test_only_a_lost_connection_is_drawn_as_a_time_without_contact(
     await page.wait_until("document.querySelectorAll('rect.gap').length === 1")
 
 
+@also_in_firefox
 @in_reactor
 async def test_a_lost_tag_is_named_in_events_list_and_details_also_after_a_reload(
     serve: Serve, cluster: EmbeddedCluster

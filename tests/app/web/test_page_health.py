@@ -9,7 +9,7 @@ import pytest
 
 from tests.app.web.browser import Page
 from tests.app.web.page_fixtures import *  # noqa: F403  # pytest finds fixtures by their names
-from tests.app.web.page_fixtures import Serve
+from tests.app.web.page_fixtures import Serve, also_in_firefox
 from tests.app.web.served_page import (
     wait_for_status,
 )
@@ -20,6 +20,7 @@ from txserf.embedded import EmbeddedCluster
 pytestmark = [pytest.mark.subprocess, pytest.mark.slow_or_extra]
 
 
+@also_in_firefox
 @in_reactor
 async def test_a_failure_changes_headline_title_and_icon(
     serve: Serve, cluster: EmbeddedCluster
@@ -196,6 +197,7 @@ async def test_the_page_works_if_the_browser_blocks_its_storage(serve: Serve) ->
     assert page.errors == []
 
 
+@also_in_firefox
 @in_reactor
 async def test_a_lost_agent_keeps_the_last_known_members(
     serve: Serve, cluster: EmbeddedCluster
@@ -215,6 +217,7 @@ async def test_a_lost_agent_keeps_the_last_known_members(
     await page.wait_for_text("#feed", "No contact for")
 
 
+@also_in_firefox
 @in_reactor
 async def test_an_isolated_agent_makes_members_unknown(
     serve: Serve, cluster: EmbeddedCluster
@@ -251,6 +254,7 @@ async def test_an_agent_that_has_not_joined_reaches_nobody(
     await wait_for_status(page, "n2", "alive")
 
 
+@also_in_firefox
 @in_reactor
 async def test_the_page_catches_up_after_losing_txserf(
     serve: Serve, cluster: EmbeddedCluster
