@@ -1,7 +1,7 @@
 """
-Recognizes txserf's own queries in the agent's stream, because the history already has them.
+Recognizes txserf's own queries and events when the agent's stream reports them.
 
-Such an *echo* can arrive after the query has ended, if the agent was frozen or ran a slow script.
+Such an *echo* can arrive after its request has ended, if the agent was frozen or ran a slow script.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ class Echoes:
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
-        self._expected: list[tuple[tuple[str, bytes], float]] = []  # queries with their deadlines
+        self._expected: list[tuple[tuple[str, bytes], float]] = []  # each with its deadline
 
     def expect(self, name: str, payload: bytes) -> None:
-        """Expect one echo of a query."""
+        """Expect one echo."""
         self._expected.append(((name, payload), self._clock.seconds() + _ECHO_TIME))
 
     def take(self, name: str, payload: bytes) -> bool:
-        """Return whether an echo of this query is expected, and expect it no longer."""
+        """Return whether this echo is expected, and expect it no longer."""
         now = self._clock.seconds()
-        self._expected = [(query, until) for query, until in self._expected if until > now]
-        for index, (query, _) in enumerate(self._expected):
-            if query == (name, payload):
+        self._expected = [(echo, until) for echo, until in self._expected if until > now]
+        for index, (echo, _) in enumerate(self._expected):
+            if echo == (name, payload):
                 del self._expected[index]
                 return True
         return False
@@ -39,4 +39,4 @@ class Echoes:
     def gap_received(self) -> None:
         """Expect all echoes now, or never."""
         deadline = self._clock.seconds() + _ECHO_TIME_AFTER_GAP
-        self._expected = [(query, deadline) for query, _ in self._expected]
+        self._expected = [(echo, deadline) for echo, _ in self._expected]
