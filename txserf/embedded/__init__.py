@@ -11,8 +11,6 @@ simulated. Each of these layers uses only those below it:
 - ``_node.py`` and ``_membership.py`` are a node and what it knows about its cluster.
 """
 
-from __future__ import annotations
-
 from txserf.embedded._agent import EmbeddedAgent
 from txserf.embedded._cluster import EmbeddedCluster
 from txserf.embedded._keyring import Keyring

@@ -1,7 +1,5 @@
 """The two ways in which an agent rejects a request."""
 
-from __future__ import annotations
-
 
 class CommandError(Exception):
     """The agent replies with an error. The text is the error message."""

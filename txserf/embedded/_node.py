@@ -8,7 +8,7 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 
-from txserf._core.rpc.model import Coordinate, Member, MemberStatus
+from txserf._core.rpc.model import Coordinate, Member
 from txserf.embedded._membership import MembershipState, NodeRecord
 from txserf.embedded._query_messages import QueryMessage, ReplySender
 
@@ -131,9 +131,7 @@ class Node(ABC):
         if not self.host.address.is_loopback:
             # An agent sends 16 bytes if it was started without -bind.
             address = _IPV4_MAPPED_PREFIX + address
-        member = Member.new(
-            self.name, address, port=self.host.port, tags=self.tags, status=MemberStatus.ALIVE
-        )
+        member = Member.new(self.name, address, port=self.host.port, tags=self.tags)
         return NodeRecord(member, self.host.incarnation)
 
     def receive(self, handle_message: Callable[[], None]) -> None:
