@@ -68,7 +68,6 @@ class MembershipState:
         self._listener = listener or MembershipListener()
 
     def copy(self, local_name: str, listener: MembershipListener) -> MembershipState:
-        """Return a copy for the node *local_name*."""
         state = MembershipState(local_name, listener)
         state.members = dict(self.members)
         state.records = dict(self.records)

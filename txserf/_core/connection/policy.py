@@ -120,7 +120,6 @@ class FailoverPolicy:
             self._next_index = hosts.index(host)
 
     def next_host(self) -> Host:
-        """Return the host for a new attempt."""
         host = self.upcoming_hosts[0]
         self._next_index += 1
         self.outage.attempt_count += 1
