@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import math
 import signal
-from datetime import datetime, timezone
 from typing import Any
 
 from twisted.logger import FileLogObserver, ILogObserver, LogEvent, LogLevel, formatEvent
 from twisted.python import logfile
 
+from txserf._app.formatting.records import iso_date
 from txserf._support.reactors import reactor_or_global
 
 
@@ -21,9 +21,8 @@ def _flatten(event: LogEvent) -> dict[str, Any]:
     These are ``time`` (ISO 8601, UTC), ``level``, ``namespace`` and ``text``, the event's own
     fields with a simple value, and the ``traceback`` of a failure.
     """
-    time = datetime.fromtimestamp(event.get("log_time", 0.0), timezone.utc)
     fields: dict[str, Any] = {
-        "time": time.isoformat(timespec="microseconds"),
+        "time": iso_date(event.get("log_time", 0.0)),
         "level": event.get("log_level", LogLevel.info).name,
         "namespace": event.get("log_namespace", ""),
         "text": formatEvent(event),
