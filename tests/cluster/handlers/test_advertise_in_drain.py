@@ -30,6 +30,17 @@ class DrainTests(RouterCase):
         self.successResultOf(waiting)
         self.assertEqual(advertisement.tags, {"load": "2"})
 
+    def test_a_job_that_is_already_waiting_for_its_tag_does_not_fail(self) -> None:
+        pending = self.add_slow_handler()
+        self.bind()
+        self.send("job")
+        self.addCleanup(pending[0].callback, None)
+        waiting = self.serf.advertise({"load": "1"}).when_set()
+        self.clock.begin_shutdown()
+        self.advance(2.0)
+        self.successResultOf(waiting)
+        self.assertEqual(self.cluster.agents["n1"].tags, {})
+
     def test_the_first_advertisement_of_a_program_sets_nothing_either(self) -> None:
         self.begin_drain()
         self.serf.advertise({"load": "1"})
