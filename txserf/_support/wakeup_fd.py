@@ -12,6 +12,7 @@ import os
 import re
 import signal
 import sys
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -50,8 +51,10 @@ class SigtermListener:
 
     def start(self) -> None:
         """Take the wakeup descriptor if it is free. Call this in the main thread."""
-        # trio.run() would warn that another library has taken it.
+        # trio.run() warns if the descriptor is taken, although it only borrows it. The filter is
+        # for programs that import trio later. It is not enough, because test runners reset filters.
         if "trio" not in sys.modules and _replace_wakeup_fd(-1, self._write_fd):
+            warnings.filterwarnings("ignore", "It looks like Trio's signal", RuntimeWarning)
             self._is_listening = self._was_ours = True
             self._reactor.callFromThread(self.doRead)
 
@@ -64,10 +67,15 @@ class SigtermListener:
     def doRead(self) -> None:
         was_ours, self._was_ours = self._was_ours, self._is_ours()
         numbers = self._pipe.read(4096) or b""
-        if signal.SIGTERM in numbers and was_ours and self._is_ours() and not _is_blocked():
-            self._reactor.callLater(_INTERVAL, self._on_signal)
+        if signal.SIGTERM in numbers and was_ours and self._is_ours():
+            self._reactor.callLater(_INTERVAL, self._report_unless_blocked)
         if self._is_listening and not (self._timer and self._timer.active()):
             self._timer = self._reactor.callLater(_INTERVAL, self.doRead)
+
+    def _report_unless_blocked(self) -> None:
+        # Do not look earlier: the kernel also blocks the signal while Python writes its number.
+        if not _is_blocked():
+            self._on_signal()
 
     def fileno(self) -> int:
         return self._pipe.fileno()
