@@ -5,8 +5,6 @@ These classes pass their calls to the Twisted classes of the same name, which ru
 reactor in a background thread. You can share them between threads, and use them after a fork.
 """
 
-from __future__ import annotations
-
 from txserf import constant
 from txserf._core.session.state import SerfState
 from txserf.blocking import _exceptions

@@ -1,7 +1,5 @@
 """The errors by their names in serf-python, whose programs use ``serf._exceptions``."""
 
-from __future__ import annotations
-
 from txserf.errors import (
     AuthenticationError,
     ConnectError,
