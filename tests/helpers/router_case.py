@@ -29,7 +29,7 @@ class RouterCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = self.clock_class()
         self.cluster = EmbeddedCluster(self.clock, nodes=2, seed=1)
-        self.serf = Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock)
+        self.serf = Serf([self.own_endpoint()], reactor=self.clock)
         self.serf.factory.jitter = 0  # reconnect without a random delay
         self.serf.startService()
         self.peer = Serf([self.cluster.agents["n2"].endpoint()], reactor=self.clock)
@@ -37,6 +37,9 @@ class RouterCase(SynchronousTestCase):
         self.received: list[Any] = []
         self.log = Log(self)
         self.addCleanup(self.close)
+
+    def own_endpoint(self) -> Any:
+        return self.cluster.agents["n1"].endpoint()
 
     def close(self) -> None:
         self.serf.close()

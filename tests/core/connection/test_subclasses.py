@@ -15,6 +15,7 @@ from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import ClientFactory, Protocol, ReconnectingClientFactory
 from twisted.internet.testing import MemoryReactorClock
+from twisted.logger import formatEvent, globalLogPublisher
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -237,10 +238,17 @@ class HookTests(SynchronousTestCase):
     def test_an_error_in_the_factory_is_logged_and_does_not_prevent_the_heartbeat(self) -> None:
         reactor = Reactor()
         factory = SerfClientFactory(reactor=reactor, heartbeat=2.0)
-        self.patch(factory, "_txserf_opened", mock.Mock(side_effect=ZeroDivisionError))
+
+        def exit_when_connected(event: Any) -> None:
+            if formatEvent(event).startswith("connected to"):
+                raise SystemExit
+
+        observer: Any = exit_when_connected
+        globalLogPublisher.addObserver(observer)
+        self.addCleanup(globalLogPublisher.removeObserver, observer)
         agent = reactor.connectTCP("127.0.0.1", 7400, factory).accept()
         agent.answer_handshake()
-        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
+        self.assertEqual(len(self.flushLoggedErrors(SystemExit)), 1)
 
         reactor.advance(2.0)
         agent.expect_request("stop")
