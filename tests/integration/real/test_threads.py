@@ -15,7 +15,6 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from tests.helpers.agents import Agent
-from tests.helpers.documented_errors import MESSAGES
 from tests.helpers.in_reactor import in_reactor, reactor
 from txserf import Client, Serf
 
@@ -49,7 +48,7 @@ async def test_events_from_a_worker_thread_arrive_once_and_cause_a_warning(
         }
         names = [f"deploy-{number}" for number in range(20)]
 
-        warning = MESSAGES["The Twisted API is not thread-safe."].removeprefix("RuntimeWarning: ")
+        warning = "event: called from a worker thread; use reactor.callFromThread()"
         with pytest.warns(RuntimeWarning, match=re.escape(warning)):
             calls = await deferToThread(lambda: [senders[api](name) for name in names])
         for call in calls:
