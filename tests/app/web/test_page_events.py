@@ -33,7 +33,7 @@ async def test_events_since_the_last_visit_are_shown(
         cluster.add(f"c-{number}", {"role": "web", "zone": "c"})
         cluster.add(f"a-{number}", {"role": "web", "zone": "a"})
     server = serve()
-    server.backdate_events(5 * 3600)
+    server.move_time_of_day(-5 * 3600)
     page = await server.open()
     await page.wait_for_text("#headline", "All 83 alive")
     await server.serf.event("firewall", b"apply 8841")
@@ -42,6 +42,7 @@ async def test_events_since_the_last_visit_are_shown(
         cluster.fail(f"c-{number}")
     await page.wait_for_text("#headline", "40 failed")
 
+    server.move_time_of_day(0)
     last_visit_ms = (time.time() - 9 * 3600) * 1000
     script = f"localStorage.setItem('txserf seen /', {last_visit_ms})"
     await page.send("Page.addScriptToEvaluateOnNewDocument", source=script)

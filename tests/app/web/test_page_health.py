@@ -93,12 +93,12 @@ async def test_long_numbers_do_not_cut_off_the_name_of_a_tile(
 @in_reactor
 async def test_the_latest_mark_has_a_label_and_no_label_touches_anything(serve: Serve) -> None:
     server = serve()
-    server.backdate_events(3000)
+    server.move_time_of_day(-3000)
     page = await server.open()
     await page.wait_for_text("#headline", "All 3 alive")
     payload_by_age = {2900: "first", 1500: "W" * 17, 600: "third", 30: "fourth", 0: "last"}
     for age, payload in payload_by_age.items():
-        server.backdate_events(age)
+        server.move_time_of_day(-age)
         await server.serf.event("deploy", payload)
         await page.wait_for_text("#feed", payload)
     await page.wait_until("document.querySelectorAll('#timeline .mark').length === 5")
