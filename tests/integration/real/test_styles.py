@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.helpers.agent_proxy import Proxy
-from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster
+from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time
 from tests.helpers.in_reactor import in_reactor
 from tests.helpers.real_fixtures import Listen
 from tests.helpers.service_process import ServiceLauncher, ServiceProcess
@@ -178,16 +179,25 @@ async def test_a_stream_continues_after_a_failover(
         await send_and_receive(second, program, "after")
 
 
+def has_gossiped(agent: Agent) -> bool:
+    """Return whether an agent has received the cluster's first event, and has passed it on."""
+    stats = json.loads(agent.serf("info", "-format=json"))["serf"]
+    return (stats["event_time"], stats["event_queue"]) == ("2", "0")
+
+
 @in_reactor
 async def test_a_gap_follows_the_events_that_a_late_join_has_skipped(start: Start) -> None:
-    with cluster(2) as (rebooted, other):
-        rebooted.stop()  # it leaves, so that the other agent does not bring it back
+    with cluster(3) as (rebooted, other, third):
+        rebooted.stop()  # it leaves, so that the other agents do not bring it back
         other.wait_for_member("n1", "left")
+        third.wait_for_member("n1", "left")
         rebooted.start()
         program = start(repr(rebooted.rpc))
         await wait_until_ready(program)
 
         other.serf("event", "-coalesce=false", "missed")
+        # An agent without a live peer would keep the event, and could gossip it during the join.
+        assert holds_in_time(lambda: has_gossiped(other) and has_gossiped(third))
         rebooted.serf("join", other.bind)
         await program.wait_for_line("gap join")
         await send_and_receive(other, program, "later")
