@@ -12,8 +12,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.app.cli.wiretap import Wiretap
 from tests.helpers.fakes import LateClock
+from tests.helpers.wiretap import Wiretap
 from txserf._app.cli import runner
 from txserf._app.cli.context import Command, CommandContext
 from txserf._app.cli.main import main

@@ -7,43 +7,19 @@ from contextvars import ContextVar
 from typing import Any
 from unittest import mock
 
-import msgpack
-from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
-from zope.interface import implementer
 
 from tests.helpers.fakes import MEMBER, MEMBERS
 from tests.helpers.large_agent_case import LargeAgentCase
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
+from tests.helpers.wiretap import Wiretap
 from txserf import ClusterView, Host, Router, Serf
 from txserf._core.serf.serf import parts_of
 from txserf._core.serf.watcher import Subscriber
 from txserf.embedded import EmbeddedCluster
-
-
-@implementer(IStreamClientEndpoint)
-class RecordingEndpoint:
-    """Connects to an agent. Iterate over *sent* for what its connections have written since."""
-
-    def __init__(self, endpoint):
-        self._endpoint = endpoint
-        self.sent = msgpack.Unpacker()
-
-    def connect(self, factory):
-        return self._endpoint.connect(factory).addCallback(self._record)
-
-    def _record(self, protocol):
-        write = protocol.transport.write
-
-        def record_and_write(data):
-            self.sent.feed(data)
-            write(data)
-
-        protocol.transport.write = record_and_write
-        return protocol
 
 
 class SharedPollTests(SynchronousTestCase):
@@ -51,14 +27,16 @@ class SharedPollTests(SynchronousTestCase):
         self.clock = Clock()
         self.cluster = EmbeddedCluster(self.clock, nodes=2, auth_key="right")
         self.agent = self.cluster.agents["n1"]
-        self.endpoint = RecordingEndpoint(self.agent.endpoint())
+        self.endpoint = Wiretap(self.agent)
         self.serf = Serf(Host(endpoint=self.endpoint, auth_key="right"), reactor=self.clock)
         self.router = Router()
 
     def requests_within(self, *, seconds: int) -> Counter[str]:
         """Advance the clock, and return the commands that were sent since the last call."""
         self.clock.pump([0.25] * 4 * seconds)
-        return Counter(sent["Command"] for sent in self.endpoint.sent if "Command" in sent)
+        sent = Counter(request.command for request in self.endpoint.requests)
+        self.endpoint.sent = b""
+        return sent
 
     def reconnect_with(self, auth_key: str | None) -> None:
         self.serf.factory.hosts = (Host(endpoint=self.endpoint, auth_key=auth_key),)

@@ -1,4 +1,4 @@
-"""An endpoint that shows what a command and its agent exchange."""
+"""An endpoint that shows what a client and its agent exchange."""
 
 from __future__ import annotations
 
