@@ -1,47 +1,80 @@
-"""Which commands have an ``&>`` that dash misreads."""
+"""A check with an ``&>`` that dash would misread runs in bash."""
 
 from __future__ import annotations
 
 import subprocess
+from pathlib import Path
 
 import pytest
 
 from tests.helpers.shells import needs_dash
 from txserf._support import processes
-from txserf._support.shell import ends_in_bash_redirection
+from txserf._support.shell import with_bash_if_needed
 
 pytestmark = needs_dash
 
 
+def run(check: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(with_bash_if_needed(check), shell=True, capture_output=True, text=True)
+
+
 @pytest.mark.parametrize(
-    ("command", "always_passes"),
+    "check",
     [
-        ("false &>/dev/null", True),
-        ("false&>>/dev/null", True),
-        ("false &> '/dev/null' 2>&1;\n", True),
-        ("true; false \\\n  &>/dev/null", True),
-        ("false && true &>/dev/null", True),
-        ("(false)&>/dev/null", True),
-        ("{ (false &>/dev/null); }", True),
-        ("false http://host/#top $# &>/dev/null  # it's quiet; really", True),
-        ("true &>/dev/null; false", False),
-        ("true &>/dev/null && false", False),
-        ("(true &>/dev/null)&&(false)", False),
-        ("true &>/dev/null  # quiet\nfalse", False),
-        ("false >/dev/null 2>&1  # not &>/dev/null", False),
-        ("false '&>' x", False),
-        ('false --text="a &>b"', False),
-        ("false \\&>/dev/null", False),
-        ("true &&>/dev/null false", False),
-        ("false <<END\nit's &>text", False),
-        ("false &>'unclosed", False),
+        "RESULT &>/dev/null",
+        "RESULT&>>/dev/null",
+        "RESULT &>/dev/null || exit 1",
+        "if RESULT &>/dev/null; then :; else exit 1; fi",
+        "RESULT &> '/dev/null' 2>&1;\n",
+        "true; RESULT \\\n  &>/dev/null",
+        "RESULT && true &>/dev/null",
+        "{ (RESULT)&>/dev/null; }",
+        "true &>/dev/null; RESULT",
+        "RESULT http://host/#top $# &>/dev/null  # it's quiet; really",
+        "# it's quiet\nRESULT &>/dev/null",
+        'test "$(RESULT "$HOME" &>/dev/null && echo ok)" = ok',
+        "RESULT <<END &>/dev/null\nit's text\nEND",
+        "true <<-'END'\n\tit's text\n\tEND\nRESULT &>/dev/null",
     ],
 )
-def test_a_check_is_refused_if_dash_hides_its_failure(command: str, always_passes: bool) -> None:
-    passes = subprocess.run(command, shell=True, capture_output=True).returncode == 0
-    assert ends_in_bash_redirection(command) == passes == always_passes
+def test_the_result_of_a_redirected_command_counts(check: str) -> None:
+    assert run(check.replace("RESULT", "true")).returncode == 0
+    assert run(check.replace("RESULT", "false")).returncode == 1
+
+
+@pytest.mark.parametrize(
+    "check",
+    [
+        "false >/dev/null 2>&1  # not &>/dev/null",
+        "false '&>' x",
+        'false --text="a &>b"',
+        "bash -c 'test \"$(date &>/dev/null)\"'",
+        "false \\&>/dev/null",
+        "true &&>/dev/null false",
+        "false <<END\n&>text\nEND",
+        "false 'unclosed &>",
+    ],
+)
+def test_other_checks_stay_in_dash(check: str) -> None:
+    assert with_bash_if_needed(check) == check
+
+
+def test_without_bash_the_check_fails_and_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "/nonexistent")
+    result = run("true &>/dev/null")
+    assert result.returncode == 1
+    assert result.stdout == "&> needs bash; install it, or write >FILE 2>&1 instead of &>FILE\n"
+
+
+def test_bash_reads_no_startup_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    (tmp_path / ".bashrc").write_text("exit 0")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("BASH_ENV", str(tmp_path / ".bashrc"))
+    monkeypatch.setenv("SSH_CLIENT", "127.0.0.1 50000 22")
+    monkeypatch.setenv("SHLVL", "0")
+    assert run("false &>/dev/null").returncode == 1
 
 
 def test_another_shell_may_understand_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(processes, "SHELL", "/bin/bash")
-    assert not ends_in_bash_redirection("false &>/dev/null")
+    assert with_bash_if_needed("false &>/dev/null") == "false &>/dev/null"

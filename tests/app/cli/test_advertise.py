@@ -9,7 +9,6 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import globalLogPublisher
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
-from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from tests.helpers.shells import needs_dash
 from txserf._app.cli.main import main
@@ -24,7 +23,10 @@ class AdvertiseTests(CliCase):
         self.agent = self.cluster.agents["n1"]
         self.patch(processes, "run_shell", self.run_shell)
 
-    def run_shell(self, *arguments: object, **options: object) -> Deferred[bytes]:
+    def run_shell(
+        self, _: object, command: str, *rest: object, **options: object
+    ) -> Deferred[bytes]:
+        self.check_command = command
         self.check: Deferred[bytes] = Deferred()
         return self.check
 
@@ -56,17 +58,10 @@ class AdvertiseTests(CliCase):
         self.assertEqual(self.has_tag_after(False, False, True), [True, False, True])
 
     @needs_dash
-    def test_a_check_that_would_always_pass_is_refused(self) -> None:
-        command = self.start("advertise", "http=80", "--check", "false &>/dev/null")
-        self.assertEqual(command.exit_code(within=1), 2)
-        self.assertIn("write >FILE 2>&1", command.errors)
-
-    @needs_dash
-    def test_a_redirection_of_bash_before_the_last_command_gets_a_warning(self) -> None:
-        log = Log(self)
-        self.advertise(check="date &>/dev/null; true")
-        self.assertEqual(self.has_tag_after(True), [True])
-        self.assertIn("--check has &>", "".join(log.texts))
+    def test_a_check_with_a_redirection_of_bash_runs_in_bash(self) -> None:
+        command = self.advertise(check="x &>/dev/null || exit 1")
+        self.assertRegex(self.check_command, r"bash --posix .*'x &>/dev/null \|\| exit 1'")
+        self.assertEqual(command.errors, "")
 
     def test_only_changes_are_printed(self) -> None:
         command = self.advertise()
