@@ -10,6 +10,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IStreamClientEndpoint
+from twisted.logger import globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.fakes import LateClock
@@ -120,9 +121,13 @@ class CliCase(SynchronousTestCase):
         self.patch(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
 
     def start(
-        self, *argv: str, out: io.StringIO | None = None, log: StderrLog | None = None
+        self,
+        *argv: str,
+        out: io.StringIO | None = None,
+        log: StderrLog | None = None,
+        shows_log: bool = False,
     ) -> StartedCommand:
-        """Start a command."""
+        """Start a command. With *shows_log*, its standard error also receives the log."""
         if out is None:
             out = io.StringIO()
         err = io.StringIO()
@@ -130,6 +135,9 @@ class CliCase(SynchronousTestCase):
         def run_on_clock(command: Command, options: Mapping[str, Any]) -> Execution:
             output = CommandOutput(self.clock, Console(out), out.write, options["output"])
             stderr_log = log or StderrLog(self.clock, err.write)
+            if shows_log:
+                globalLogPublisher.addObserver(stderr_log)
+                self.addCleanup(globalLogPublisher.removeObserver, stderr_log)
             context = CommandContext(self.clock, self.hosts, options["timeout"], output, stderr_log)
             return context.execute(command)
 

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import io
 import json
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import globalLogPublisher
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
 from tests.helpers.loop_cases import case
 from tests.helpers.shells import needs_dash
 from txserf._app.cli.main import main
-from txserf._app.cli.output import StderrLog
 from txserf._support import processes
 
 
@@ -112,16 +109,11 @@ class AdvertiseTests(CliCase):
         self.failureResultOf(result, CancelledError)
 
     def test_it_says_that_a_tag_has_another_value_and_when_its_own_is_back(self) -> None:
-        errors = io.StringIO()
-        log = StderrLog(self.clock, errors.write)
-        globalLogPublisher.addObserver(log)
-        self.addCleanup(globalLogPublisher.removeObserver, log)
-        # With --timeout, the command hides other warnings.
-        command = self.start("advertise", "state=active", "--timeout", "30", log=log)
+        command = self.start("advertise", "state=active", "--timeout", "30", shows_log=True)
         self.advance(2)
 
         self.run_command("tags", "set", "state=draining", within=12)
-        (warning,) = errors.getvalue().splitlines()
+        (warning,) = command.errors.splitlines()
         self.assertIn("tag 'state' now has another value", warning)
         self.assertEqual(len(command.lines), 1)
 
@@ -157,9 +149,17 @@ class AdvertiseTests(CliCase):
         self.assertEqual(self.agent.tags, {})
 
     def test_tags_that_the_agent_refuses_end_the_command(self) -> None:
-        command = self.start("advertise", "a=" + "x" * 600)
+        command = self.start("advertise", "a=" + "x" * 600, shows_log=True)
         self.assertEqual(command.exit_code(within=3), 1)
-        self.assertIn("exceeds limit", command.errors)
+        self.assertEqual(command.errors.count("exceeds limit"), 1)
+
+    def test_with_a_timeout_it_says_that_the_agent_refuses_to_set_the_tags_again(self) -> None:
+        command = self.start("advertise", "a=" + "x" * 300, "--timeout", "30", shows_log=True)
+        self.advance(2)
+        self.cluster.restart("n1", tags={"b": "x" * 300})
+        self.advance(3)
+        self.assertRegex(command.errors, "the agent refused <Advertisement of a.* exceeds limit")
+        command.exit_code(within=30)
 
     def test_a_timeout_is_not_mistaken_for_the_limit_of_a_check(self) -> None:
         command = self.start("advertise", "http=80", "--check", "x", "--timeout", "3")
