@@ -37,6 +37,8 @@ class AdvertiseTests(CliCase):
         """End one check with each result, and return whether the tag was set after it."""
         seen = []
         for passes in results:
+            if self.check.called:  # the steps of the clock delay every check a little
+                self.advance(0.5)
             if passes:
                 self.check.callback(b"")
             else:
@@ -58,6 +60,21 @@ class AdvertiseTests(CliCase):
     def test_a_check_with_a_redirection_of_bash_runs_in_bash(self) -> None:
         command = self.advertise(check="x &>/dev/null || exit 1")
         self.assertRegex(self.check_command, r"bash --posix .*'x &>/dev/null \|\| exit 1'")
+        self.assertEqual(command.errors, "")
+
+    def test_a_single_failure_is_reported_at_most_once_a_minute(self) -> None:
+        command = self.advertise()
+        report = (
+            "txserf: the check failed once, so the tags stay for now: exit code 1: \\x1b[2Jno\n"
+        )
+        self.has_tag_after(*[True, False] * 15)
+        self.assertEqual(command.errors, report)
+        self.has_tag_after(*[True, False] * 2)
+        self.assertEqual(command.errors, report * 2)
+
+    def test_a_single_failure_is_not_reported_before_the_tags_are_set(self) -> None:
+        command = self.advertise()
+        self.has_tag_after(False, True)
         self.assertEqual(command.errors, "")
 
     def test_only_changes_are_printed(self) -> None:
