@@ -41,7 +41,7 @@ class EmbeddedTests(OptionsCase):
         self.assertEqual((config.embedded, len(config.handler)), (3, 1))
 
     def test_a_reload_cannot_add_a_handler_of_the_file(self) -> None:
-        context = self.load_options(*self.options(""))
+        context = self.load_options(*self.options("#"))
         self.write_file(HANDLER)
         error = self.assertRaises(ConfigError, context.loader.reload, context.config)
         self.assertIn("the real handler", str(error))
