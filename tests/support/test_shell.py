@@ -33,6 +33,11 @@ def run(check: str) -> subprocess.CompletedProcess[str]:
         "RESULT http://host/#top $# &>/dev/null  # it's quiet; really",
         "# it's quiet\nRESULT &>/dev/null",
         'test "$(RESULT "$HOME" &>/dev/null && echo ok)" = ok',
+        'test "is $(RESULT &>/dev/null && echo $(echo ok))" = "is ok"',
+        'test "`RESULT &>/dev/null && echo ok`" = ok',
+        'RESULT "${UNSET:-"it\'s"}" &>/dev/null',
+        "RESULT a\\\\&>/dev/null",
+        "RESULT <<<text &>/dev/null",
         "RESULT <<END &>/dev/null\nit's text\nEND",
         "true <<-'END'\n\tit's text\n\tEND\nRESULT &>/dev/null",
     ],
@@ -52,11 +57,20 @@ def test_the_result_of_a_redirected_command_counts(check: str) -> None:
         "false \\&>/dev/null",
         "true &&>/dev/null false",
         "false <<END\n&>text\nEND",
-        "false 'unclosed &>",
     ],
 )
 def test_other_checks_stay_in_dash(check: str) -> None:
     assert with_bash_if_needed(check) == check
+
+
+def test_choosing_the_shell_runs_nothing(tmp_path: Path) -> None:
+    with_bash_if_needed(f"touch {tmp_path}/a $(touch {tmp_path}/b) >{tmp_path}/c\ntrue '&>'")
+    assert not list(tmp_path.iterdir())
+
+
+def test_if_dash_cannot_be_asked_the_check_runs_in_bash(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(processes, "SHELL", "/nonexistent/dash")
+    assert run("false &>/dev/null").returncode == 1
 
 
 def test_without_bash_the_check_fails_and_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
