@@ -32,6 +32,14 @@ class AgentRestartTests(TemplateCase):
         self.run_for(10)
         self.assertEqual((self.file.read_text(), template.error), (NAMES, None))
 
+    def test_the_error_does_not_say_that_a_missing_file_stays(self) -> None:
+        template = self.start_template()
+        self.restart_alone(200)
+        self.assertIn("the old file stays, because the agent has forgotten", str(template.error))
+        self.file.unlink()
+        self.run_for(61)
+        self.assertIn("nothing is written, because the agent has forgotten", str(template.error))
+
     def test_the_file_also_outlasts_a_second_restart(self) -> None:
         self.start_template()
         self.restart_alone(70)
