@@ -117,6 +117,9 @@ class OpenAPITests(ActionCase):
             schema = operation["responses"]["200"]["content"]["text/event-stream"]["schema"]
             self.assertIn({"type": "string"}, schema["anyOf"])
 
+    def test_no_constant_is_a_boolean_because_a_generator_of_clients_fails_on_that(self) -> None:
+        self.assertNotRegex(SCHEMA_PATH.read_text(), r'"const": *(true|false)')
+
     def test_members_match_the_specification(self) -> None:
         self.assertIn(200, self.fuzz("/members", "GET"))
 
