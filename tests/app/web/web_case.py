@@ -171,6 +171,11 @@ class WebCase(ViewCase):
         client.request(path, method, body, **headers)
         return client.response
 
+    def start_alone(self, name: str) -> None:
+        """Start a failed agent again, without a join."""
+        self.nodes.partition([name])
+        self.nodes.recover(name)
+
     def member_names(self, path: str) -> list[str]:
         response = self.get(path)
         self.assertEqual(response.status, 200, response.body)
