@@ -70,6 +70,16 @@ test("a failed zone is named apart from other failures", () => {
   assert.equal(detail, "Also db-1 for 1 h");
 });
 
+test("the age of a failed group counts from its last failure", () => {
+  const failed = { tags: { rack: "r7" }, status: "failed" };
+  const { sharedTag } = summaryOf([
+    makeMember("first", { ...failed, ago: HOUR }),
+    ...makeMembers(3, "later", { ...failed, ago: MINUTE }),
+    ...makeMembers(9, "ok", { tags: { rack: "r1" } }),
+  ]);
+  assert.equal(sharedTag.after, " for 1 min");
+});
+
 test("a tag of most failed members is named even if living members have it", () => {
   const { sharedTag } = summaryOf([
     ...makeMembers(5, "new", { tags: { version: "2" }, status: "failed", ago: MINUTE }),
