@@ -90,6 +90,23 @@ async def test_long_numbers_do_not_cut_off_the_name_of_a_tile(
     }""")
 
 
+@also_in_firefox
+@in_reactor
+async def test_the_button_for_more_tiles_keeps_the_focus(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for number in range(28):
+        cluster.add(f"web-{number}", {"rack": f"r{number // 2}"})
+    page = await serve().open()
+    await page.wait_for_text("#tiles", "3 more")
+    await page.evaluate("document.querySelector('#tiles .more').focus()")
+    await page.press("Enter")
+    cluster.fail("web-0")
+    await page.wait_for_text("#headline", "1 failed")
+    assert await page.evaluate("document.activeElement.textContent") == "Show fewer"
+    assert await page.evaluate("document.querySelectorAll('.tile').length") == 15
+
+
 @in_reactor
 async def test_the_latest_mark_has_a_label_and_no_label_touches_anything(serve: Serve) -> None:
     server = serve()
