@@ -86,3 +86,9 @@ test("a tag is quoted if it is empty or imitates another change", () => {
   const change = { tag: "a", before: "1", after: "2, lost http=8080" };
   assert.equal(format.tagChange(change), 'a 1 → "2, lost http=8080"');
 });
+
+test("a name ends at the first dot at which it is unique", () => {
+  const names = ["a.eu.corp", "a.us.corp", "ab.eu.corp", "db", "db.eu.corp", "10.0.0.4", ".x"];
+  const labels = names.map((name) => format.withoutDomain(name, names));
+  assert.deepEqual(labels, ["a.eu", "a.us", "ab", "db", "db.eu", "10.0.0.4", ".x"]);
+});
