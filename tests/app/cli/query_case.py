@@ -28,3 +28,9 @@ class RolloutCase(CliCase):
         command = self.start("query", "deploy", "role=web", *words, *options)
         self.advance(1)
         return command
+
+    def assert_groups(self, command: StartedCommand, **expected: list[str]) -> None:
+        """Compare the groups of the summary that are not empty."""
+        outcomes = ("succeeded", "failed", "unknown", "not_asked", "skipped")
+        groups = {outcome: command.json[outcome] for outcome in outcomes if command.json[outcome]}
+        self.assertEqual(groups, expected)

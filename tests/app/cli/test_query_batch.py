@@ -87,7 +87,7 @@ class BatchTests(CliCase):
         self.assertEqual(command.json["skipped"], ["n2", "n3"])
         self.assertIn("skipping n3, which is down", command.errors)
         self.assertIn("txserf: skipped: n2, n3\n", command.errors)
-        self.assertRegex(command.errors, "skipped n3, which had failed; .* the selector alive")
+        self.assertRegex(command.errors, "skipped n3, which had failed; .*force-leave.* alive")
 
     def test_the_selector_alive_leaves_out_a_failed_member_on_purpose(self) -> None:
         command = self.deploy_after_a_leave_and_a_failure("alive")

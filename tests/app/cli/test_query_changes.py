@@ -1,4 +1,4 @@
-"""``txserf query --batch``: members change their tags, or join, during a rollout."""
+"""``txserf query --batch``: members change their tags, leave or join during a rollout."""
 
 from __future__ import annotations
 
@@ -161,13 +161,87 @@ class ChangedTagsTests(RolloutCase):
         self.failureResultOf(result, CancelledError)
 
 
-class NewcomerTests(RolloutCase):
-    def assert_groups(self, command: StartedCommand, **expected: list[str]) -> None:
-        """Compare the groups of the summary that are not empty."""
-        outcomes = ("succeeded", "failed", "unknown", "not_asked", "skipped")
-        groups = {outcome: command.json[outcome] for outcome in outcomes if command.json[outcome]}
-        self.assertEqual(groups, expected)
+class LeaveTests(RolloutCase):
+    def leave(self, name: str) -> None:
+        self.cluster.leave(name)
+        self.advance(3)
 
+    def test_a_member_that_has_left_before_its_turn_is_skipped(self) -> None:
+        command = self.deploy("web.*")
+        self.leave("web2")
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 0)
+        self.assert_groups(command, succeeded=["web1", "web3"], skipped=["web2"])
+        self.assertIn("txserf: skipping web2, which has left\n", command.errors)
+
+    def test_a_member_that_is_still_leaving_is_skipped(self) -> None:
+        wiretap = self.tap()
+        command = self.deploy()
+        wiretap.outdated["web3"] = {"Status": "leaving"}
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 0)
+        self.assert_groups(command, succeeded=["web1", "web2"], skipped=["web3"])
+
+    def test_the_rest_of_its_batch_is_asked_even_if_it_withdrew_its_tags_first(self) -> None:
+        self.cluster.add("web4", {"role": "web"}).handle_query("deploy", lambda query: "ok")
+        command = self.deploy(batch=2)
+        self.cluster.restart("web3", {})
+        self.advance(1)
+        self.leave("web3")
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 0)
+        self.assert_groups(command, succeeded=["web1", "web2", "web4"], skipped=["web3"])
+
+    def test_a_member_that_was_named_exactly_has_failed(self) -> None:
+        command = self.deploy("web.*", "web2")
+        self.leave("web2")
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=22), 3)
+        self.assert_groups(command, succeeded=["web1"], failed=["web2"], not_asked=["web3"])
+
+    def test_a_member_that_is_back_at_its_turn_is_asked(self) -> None:
+        command = self.deploy()
+        self.leave("web2")
+        self.cluster.recover("web2")
+        self.advance(3)
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 0)
+        self.assert_groups(command, succeeded=["web1", "web2", "web3"])
+
+    def deploy_while_web2_returns(self, role: str) -> StartedCommand:
+        command = self.deploy("alive")
+        last_answer: Deferred[str] = Deferred()
+        self.cluster.agents["web3"].handle_query("deploy", lambda query: last_answer)
+        self.leave("web2")
+        self.answer.callback("ok")
+        self.advance(1)
+        self.cluster.restart("web2", {"role": role})
+        self.advance(3)
+        last_answer.callback("ok")
+        return command
+
+    def test_a_skipped_member_that_is_back_at_the_end_gives_exit_code_3(self) -> None:
+        command = self.deploy_while_web2_returns("web")
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assert_groups(command, succeeded=["web1", "web3"], skipped=["web2"])
+        self.assertIn("skipped web2, which came back; repeat the query", command.errors)
+
+    def test_it_does_not_count_if_it_is_no_longer_selected(self) -> None:
+        self.assertEqual(self.deploy_while_web2_returns("db").exit_code(within=1), 0)
+
+    def test_it_also_counts_if_it_had_left_at_the_start(self) -> None:
+        self.cluster.add("web4", {"role": "web"})
+        self.advance(3)
+        self.leave("web4")
+        command = self.deploy()
+        self.cluster.recover("web4")
+        self.advance(3)
+        self.answer.callback("ok")
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assertIn("skipped web4, which came back", command.errors)
+
+
+class NewcomerTests(RolloutCase):
     def test_a_server_that_joins_or_is_undrained_is_listed_even_after_a_success(self) -> None:
         self.cluster.add("drained", {"role": "web", "drain": "yes"})
         command = self.deploy("drain!=yes")
