@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import click
 
-from txserf._app.cli.selector import Selector
+from txserf._app.cli.commands.decorator import IncompleteResult
+from txserf._app.cli.exclusions import find_misspelled_tag
+from txserf._app.cli.selector import Selector, describe_tag
 from txserf._cluster.membership.patterns import compile_pattern
 from txserf._core.rpc.model import Member
 from txserf.errors import InvalidRequest
@@ -19,11 +21,12 @@ class WaitCondition:
     The selectors of ``--wait``, and the status ``alive``. A value also matches its exact text.
 
     :param hold: the seconds for which a member must match without a break.
+    :param may_vanish: whether members of earlier batches may leave, fail or be removed.
     :raises click.UsageError: for a word that no deploy can bring about, such as a name, and for
         words that cannot tell a new release from a dead one.
     """
 
-    def __init__(self, words: Sequence[str], hold: float) -> None:
+    def __init__(self, words: Sequence[str], hold: float, may_vanish: bool) -> None:
         alternatives: dict[str, list[str]] = {}  # by tag
         exclusions: list[str] = []  # each must hold
         for word in dict.fromkeys(words):
@@ -41,13 +44,21 @@ class WaitCondition:
                 alternatives.setdefault(tag, []).append(word)
 
         self.hold = hold
-        self.selector = Selector(words)
+        self.may_vanish = may_vanish
+        self._selector = Selector(words)
         if not alternatives:
             _check_lone_exclusions(exclusions)
 
         self._parts = {word: Selector([word]) for word in ["alive", *exclusions]}
         for part in alternatives.values():
             self._parts[" or ".join(part)] = Selector([*part, *map(_escape_value, part)])
+
+    def check_tags(self, members: list[Member], warn: Callable[[str], None], *, yes: bool) -> None:
+        """Refuse a misspelled tag unless *yes* is true, and warn of ``status=alive``."""
+        if not yes and (typo := find_misspelled_tag(self._selector, members)):
+            raise IncompleteResult(f"--wait: {typo}")
+        if "status=alive" in self._parts and not any("status" in each.tags for each in members):
+            warn(f"--wait: {describe_tag('status', members)}")
 
     def find_mismatches(self, names: Sequence[str], members: Sequence[Member]) -> dict[str, str]:
         """Return a reason for each of the *names* that does not match, or is not a member."""
