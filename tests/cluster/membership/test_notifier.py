@@ -30,6 +30,34 @@ class ListenerTests(ViewCase):
         self.assertEqual(recorder.pop_changes(), [("n3", "alive", "failed")])
         self.assertEqual(len(self.flushLoggedErrors(RuntimeError)), 1)
 
+    def test_existing_members_arrive_in_the_next_turn_and_before_later_changes(self) -> None:
+        view = self.ready_view()
+        earlier = self.record_changes(view)
+        recorder = ChangeRecorder()
+        view.on_change(recorder, existing=True)
+        self.assertEqual(recorder.pop_changes(), [])
+
+        self.nodes.fail("n3")
+        self.run_for(EVENT_DELAY)
+        existing = [(name, None, "alive") for name in ("n1", "n2", "n3")]
+        self.assertEqual(recorder.pop_changes(), [*existing, ("n3", "alive", "failed")])
+        self.assertEqual(earlier.pop_changes(), [("n3", "alive", "failed")])
+
+    def test_existing_members_arrive_once_whenever_the_listener_is_added(self) -> None:
+        view = self.new_view()
+        recorders = [ChangeRecorder(), ChangeRecorder()]
+        view.on_change(recorders[0], existing=True)
+
+        def add_listener(change: Change) -> None:
+            unsubscribe()
+            view.on_change(recorders[1], existing=True)  # two changes are still queued
+
+        unsubscribe = view.on_change(add_listener)
+        view.startService()
+        self.run_for(EVENT_DELAY)
+        for recorder in recorders:
+            self.assertEqual([change.name for change in recorder.changes], ["n1", "n2", "n3"])
+
     def test_views_are_notified_in_the_order_of_their_starts(self) -> None:
         notified: list[int] = []
         views = [self.ready_view() for _ in range(20)]
