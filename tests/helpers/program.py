@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.helpers.agents import HANG_TIMEOUT, Agent, holds_in_time
+from tests.helpers.paths import APPLICATIONS
 from tests.helpers.user_settings import python_path
 
 
@@ -29,6 +30,14 @@ def environment() -> dict[str, str]:
     """Return the environment of this process, with the folder of this Python first in PATH."""
     search_path = [str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)]
     return {**os.environ, "PATH": os.pathsep.join(search_path)}
+
+
+def register_plugin(module: str, folder: Path) -> None:
+    """Make a module in *folder* a plugin of twistd, with the file that the manual shows."""
+    plugins = Path("twisted", "plugins")
+    source = (APPLICATIONS / "mesh" / plugins / "mesh_plugin.py").read_text()
+    (folder / plugins).mkdir(parents=True)
+    (folder / plugins / f"{module}_plugin.py").write_text(source.replace("mesh", module))
 
 
 class Program:
