@@ -48,7 +48,7 @@ class FramerTests(SynchronousTestCase):
         packed = [codec.pack(value) for value in objects]
         received = feed_in_chunks(framer, b"".join(packed), offsets)
         self.assertEqual(received, packed)
-        self.assertEqual(framer.buffered, 0)
+        self.assertEqual(framer.incomplete, b"")
         self.assertIsNone(framer.failure)
 
     @given(OBJECTS, st.binary(), OFFSETS)
@@ -71,7 +71,7 @@ class FramerTests(SynchronousTestCase):
             with case(name):
                 self.assertIsInstance(framer.failure, ProtocolError)
                 self.assertEqual(framer.feed(codec.pack(3)), [])
-                self.assertEqual(framer.buffered, 0)
+                self.assertEqual(framer.incomplete, b"")
 
     def test_the_limit_applies_only_to_an_incomplete_object(self) -> None:
         framer = codec.Framer(52)
