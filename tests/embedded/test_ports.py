@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import socket
 from typing import Any
 
 import pytest
+from twisted.internet import tcp
 from twisted.internet.defer import maybeDeferred
 
 import txserf
@@ -60,4 +62,18 @@ async def test_a_port_is_open_while_its_agent_runs() -> None:
     cluster.recover("n1")
     with pytest.raises(txserf.ConnectError):
         await members(port)
+    await cluster.close()
+
+
+@pytest.mark.usefixtures("long_timeouts")
+@in_reactor
+async def test_a_port_does_not_delay_small_writes() -> None:
+    cluster = EmbeddedCluster(reactor, nodes=1)
+    (port,) = await cluster.listen()
+    address: Any = port.getHost()
+    async with txserf.Serf(f"{address.host}:{address.port}") as serf:
+        await serf.ping()
+        sockets = [each.socket for each in reactor.getReaders() if isinstance(each, tcp.Server)]
+        (accepted,) = [each for each in sockets if each.getsockname()[1] == address.port]
+        assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
     await cluster.close()
