@@ -21,5 +21,5 @@ REQUIRED: dict[str, dict[str, Any]] = {
 }
 
 # The name is a pattern that gives ``members-filtered`` a dedicated connection.
-ARGUMENTS = {"name": "n[12]", "node": "n1", "addresses": ["n2"], "level": "INFO", "key": "k"}
+ARGUMENTS = {"name": "n.{1}", "node": "n1", "addresses": ["n2"], "level": "INFO", "key": "k"}
 MORE_ARGUMENTS = {"auth_key": "wrong", "seq": 1, "id": 1}

@@ -64,6 +64,7 @@ class QueryPatternTests(SynchronousTestCase):
             r"repeats nothing; write \.\*": ["*", "*-web", "a|+", "(?:?)", "(?i)*", "(?P<n>{2})"],
             "repeats a repetition": ["c++", "a**", "a*??", "a{2}{3}", "a?{1,}"],
             "unmatched parenthesis": ["(web", "web)", r"\(web)", "[(]web)"],
+            r"unclosed \[; add the \]": ["[web", "(a|[b)", "a[]", "[^]", r"[a\]", "[[:alpha:]"],
             "looks ahead or behind": ["(?!db).*", "(?=w).*", ".*(?<!b)", ".*(?<=b)"],
         }.items():
             for pattern in patterns:
@@ -77,6 +78,7 @@ class QueryPatternTests(SynchronousTestCase):
     def test_valid_patterns_that_look_like_mistakes_are_sent(self) -> None:
         for pattern in (
             *(r"\**", r"\\*", r"\(?!", "[*+(]", "[]*(]", r"\Q**(", r"[\d-[:alpha:](]", "^*"),
+            *(r"\[a", r"\Q[a", "[[]", "[]]", r"[\\]", "[[:a]", "[a-]"),
             *("a*?", "a??", "a{2}?", "a*(?i)*", "(?i:a)*", "(?P<n>a)+"),
             *("{", "{,2}", "a*{02}", "{a}+", r"\x{41}+", r"\p{Greek}{2}"),
         ):

@@ -155,7 +155,7 @@ class DedicatedConnectionTests(SerfCase):
             (self.serf.force_leave("n4"), "force-leave", None),
             (self.serf.install_key("k"), "install-key", KEYS),
             (self.serf.leave(), "leave", None),
-            (self.serf.members(name="n[12]"), "members-filtered", MEMBERS),
+            (self.serf.members(name="n{2}"), "members-filtered", MEMBERS),
         ]
         self.assertEqual(self.agent.read_requests(), [])
 

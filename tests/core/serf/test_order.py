@@ -182,7 +182,7 @@ class OrderTests(SerfCase):
         calls: dict[str, Callable[[], Deferred[Any]]] = {
             "tags": partial(self.serf.set_tags, {"a": "1"}),
             "install-key": partial(self.serf.install_key, "new"),
-            "members-filtered": partial(self.serf.members, name="web(1|2)+"),
+            "members-filtered": partial(self.serf.members, name="web(1|2){2}"),
         }
         bodies = {"install-key": KEYS, "members-filtered": MEMBERS}
         for command, call in calls.items():

@@ -167,7 +167,7 @@ class SerfWorkload(Workload):
 
         calls: dict[str, Callable[..., Deferred[Any]]] = {
             "members": serf.members,
-            "filtered members": partial(serf.members, name="n[12]", status="alive"),
+            "filtered members": partial(serf.members, name="n[12]{1}", status="alive"),
             "stats": serf.stats,
             "coordinate": partial(serf.coordinate, "n1"),
             "rtt": partial(serf.rtt, "n1", "n1"),
@@ -371,7 +371,7 @@ class ClientWorkload(Workload):
 
 
 def _queue_many_commands(client: txserf.Client) -> txserf.Client:
-    return client.members().stats().get_coordinate(Node="n1").members(Name="n[12]")
+    return client.members().stats().get_coordinate(Node="n1").members(Name="n[12]{1}")
 
 
 def _raise_deliberately(response: object) -> None:

@@ -20,7 +20,7 @@ async def test_chained_commands_are_answered_in_order(
     new_client: NewClient, shared_cluster: list[Agent]
 ) -> None:
     client = new_client(shared_cluster[0].rpc).members().stream(Type="nonsense").stats()
-    client.members(Name="n[12]", Status="alive", Tags={"role": "db"}).get_coordinate(Node="n1")
+    client.members(Name="n[12]{1}", Status="alive", Tags={"role": "db"}).get_coordinate(Node="n1")
     client.event(Name="chained", Payload="é").join(Existing=["127.0.0.1:1"]).respond(ID=99)
     responses = await client.request()
     members, refused, stats, filtered, coordinate, event, join, respond = responses
