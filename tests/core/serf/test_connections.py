@@ -167,6 +167,17 @@ class DedicatedConnectionTests(SerfCase):
                 self.successResultOf(call)
                 self.assertTrue(agent.closed_by_client)
 
+    def test_a_pattern_that_nests_too_deeply_for_go_fails_only_its_call(self) -> None:
+        start = "a." * 500
+        call = self.serf.members(name=f"{start}|{start}b")
+        self.assertEqual(self.agent.read_requests(), [])
+
+        dedicated = self.endpoint.accept_and_handshake()
+        dedicated.expect_request("members-filtered")
+        dedicated.lose()
+        self.agent.reply(self.expect_request("stop").seq)
+        self.failureResultOf(call, RpcError)
+
     def test_after_a_loss_slow_commands_fail_in_the_order_of_their_calls(self) -> None:
         failed: list[int] = []
         for number in range(8):
