@@ -54,5 +54,6 @@ def format_table(table: Table) -> str:
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     rule = ["=" * width for width in widths]
     header, *rows = table
-    lines = ["  ".join(map(str.ljust, row, widths)) for row in (rule, header, rule, *rows, rule)]
+    ruled = [rule, header, rule, *rows, rule]
+    lines = ["  ".join(map(str.ljust, row, widths, strict=True)) for row in ruled]
     return "\n".join(map(str.rstrip, lines))

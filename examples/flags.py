@@ -128,7 +128,7 @@ class Flags:
         for node, answer in (await self.ask(cursor=None, nodes=None)).items():
             try:
                 await self.read_pages(node, answer)
-            except (ValueError, txserf.RpcError):  # the agent refuses a name that is too long
+            except ValueError, txserf.RpcError:  # the agent refuses a name that is too long
                 logging.warning("ignoring a malformed answer from %r", node)
 
     async def follow(self) -> None:

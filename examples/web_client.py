@@ -41,7 +41,7 @@ async def main(
                 print(response.code, repr(text)[1:-1], flush=True)  # without control characters
         except txserf.SerfError as error:  # no agent, no member, or no connection to a member
             sys.exit(f"{role}: {error}")
-        except (ResponseFailed, defer.CancelledError, defer.TimeoutError):
+        except ResponseFailed, defer.CancelledError, defer.TimeoutError:
             sys.exit(f"{role}: the server has not sent a complete response in time")
         finally:
             await view.stopService()

@@ -15,7 +15,7 @@ def case(*values: object) -> Iterator[None]:
     """
     try:
         yield
-    except (KeyboardInterrupt, GeneratorExit):
+    except KeyboardInterrupt, GeneratorExit:
         raise
     except BaseException as failure:  # a failure of pytest.raises is not an Exception
         named = AssertionError(f"in the case {values!r}: {failure!r}")

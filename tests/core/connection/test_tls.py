@@ -16,7 +16,6 @@ from tests.helpers.fakes import Endpoint, FakeAgent, Reactor
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from txserf import AuthenticationError, Host, InvalidHostURL, SerfClientFactory
-from txserf._core.connection import hosts
 
 
 @implementer(IOpenSSLClientConnectionCreator)
@@ -105,8 +104,3 @@ class ArgumentTests(SynchronousTestCase):
     def test_anything_but_the_options_of_twisted_is_refused(self) -> None:
         error = self.assertRaises(InvalidHostURL, Host, tls=True)
         self.assertIn("optionsForClientTLS()", str(error))
-
-    def test_an_old_twisted_is_named(self) -> None:
-        self.patch(hosts, "TWISTED_YEAR", 25)
-        error = self.assertRaises(InvalidHostURL, Host, tls=UnusedOptions())
-        self.assertIn("needs Twisted 26.4", str(error))

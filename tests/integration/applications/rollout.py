@@ -26,7 +26,7 @@ def make_service(serf: txserf.Serf, restart: Callable[[], Deferred[Any]]) -> Mul
 
     @router.user_event("rollout")
     @inlineCallbacks
-    def roll_out(event: txserf.UserEvent) -> Generator[Deferred[Any], Any, None]:
+    def roll_out(event: txserf.UserEvent) -> Generator[Deferred[Any], Any]:
         lookups: list[Deferred[Any]] = [serf.me(), view.when_ready()]
         local_node, _ = yield gatherResults(lookups)
         if local_node.name != event.payload.decode():

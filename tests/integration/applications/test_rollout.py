@@ -46,7 +46,7 @@ class RolloutTests(TestCase):
         self.assertEqual(cluster.agents["n2"].tags, {"rollout": "failed"})
 
     @inlineCallbacks
-    def test_a_rollout_on_a_real_agent_succeeds(self) -> Generator[Deferred[Any], Any, None]:
+    def test_a_rollout_on_a_real_agent_succeeds(self) -> Generator[Deferred[Any], Any]:
         stack = ExitStack()
         self.addCleanup(stack.close)
         (agent,) = stack.enter_context(real_cluster(1))

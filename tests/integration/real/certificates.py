@@ -21,7 +21,7 @@ def new_certificate(*, alt_name: str | None = "localhost") -> PrivateCertificate
     """Make a self-signed certificate whose common name is ``localhost``."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "localhost")])
-    now = datetime.datetime.now(datetime.timezone.utc)
+    now = datetime.datetime.now(datetime.UTC)
     builder = (
         x509.CertificateBuilder()
         .subject_name(name)

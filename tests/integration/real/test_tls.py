@@ -261,22 +261,6 @@ async def test_a_programs_own_check_of_the_certificate_still_runs(impostor: Impo
     await impostor.assert_refused_by(factory, "not pinned")
 
 
-@in_reactor
-async def test_an_older_twisted_needs_no_service_identity(
-    agent: Agent, listen: Listen, monkeypatch: pytest.MonkeyPatch, certificate: PrivateCertificate
-) -> None:
-    monkeypatch.setattr("txserf._core.connection.certificates.TWISTED_YEAR", 24)
-    monkeypatch.delattr("service_identity.pyopenssl.verify_hostname")
-    port = listen_with_tls(listen, Proxy(agent), certificate)
-    tls = optionsForClientTLS("localhost", trustRoot=certificate)
-
-    factory = txserf.SerfClientFactory()
-    factory.maxRetries = 0
-    reactor.connectSSL("127.0.0.1", port, factory, tls)
-    await factory.when_connected()
-    await factory.disconnect()
-
-
 def test_options_that_check_no_name_are_refused(certificate: PrivateCertificate) -> None:
     with pytest.raises(txserf.InvalidHostURL, match="optionsForClientTLS"):
         txserf.Host(tls=certificate.options())

@@ -1,8 +1,7 @@
 """A user's program with asyncio. mypy and pyright check it; every ignore marks a mistake."""
 
 import asyncio
-
-from typing_extensions import assert_type
+from typing import assert_type
 
 import txserf
 from txserf.aio import ClusterView, JoinError, QueryEvent, Serf, SerfState

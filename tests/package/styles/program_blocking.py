@@ -1,6 +1,6 @@
 """A user's program with threads. mypy and pyright check it; every ignore marks a mistake."""
 
-from typing_extensions import assert_type
+from typing import assert_type
 
 import txserf
 from txserf.blocking import ClusterView, JoinError, QueryEvent, Serf, SerfState

@@ -1,8 +1,6 @@
 """A user's program with Twisted. mypy and pyright check it; every ignore marks a mistake."""
 
-from typing import Any
-
-from typing_extensions import assert_type
+from typing import Any, assert_type
 
 import txserf
 from txserf import ClusterView, JoinError, QueryEvent, Serf, SerfState

@@ -8,7 +8,6 @@ from typing import Any
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.python.failure import Failure
 
-from txserf._core.connection.hosts import TWISTED_YEAR
 from txserf._support.reasons import reason_text
 
 
@@ -19,8 +18,6 @@ def require_alt_name(transport: Any) -> None:
     Twisted 26 refuses a certificate for another name. But if the comparison itself raises an error,
     as for a missing or malformed name, Twisted accepts the certificate. So repeat the comparison.
     """
-    if TWISTED_YEAR < 26:  # it needs no help, and may run without service_identity
-        return
     try:
         from service_identity import VerificationError
         from service_identity.pyopenssl import verify_hostname

@@ -45,7 +45,7 @@ def endpoint_label(endpoint: object) -> str:
         return f"tls:{endpoint_label(wrapped).removeprefix('tcp:')}"
     try:
         return _ENDPOINT_FORMATS[type(endpoint).__name__].format(endpoint)
-    except (KeyError, AttributeError):
+    except KeyError, AttributeError:
         return str(safe_repr(endpoint))
 
 
