@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, Awaitable, Callable
-from typing import TypeVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -13,8 +12,6 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 import txserf
-
-T = TypeVar("T")
 
 #: Seconds that a Deferred may fire late, because deadlines are rounded up.
 SLACK = 1.0
@@ -85,7 +82,7 @@ class Checker:
             if not isinstance(error, txserf.SerfError):
                 self.add_violation(f"{name} raised an unexpected error: {Failure().getTraceback()}")
 
-    def watch(
+    def watch[T](
         self,
         name: str,
         deferred: Deferred[T],

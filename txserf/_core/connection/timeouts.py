@@ -8,7 +8,7 @@ that the constants are read only when they are used.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet import error as network
 from twisted.internet.defer import Deferred
@@ -22,8 +22,6 @@ from txserf.errors import ConnectionLost
 
 # See `HostTimer`. The handshakes of TLS 1.2 and Serf need more than six turns of a busy reactor.
 _STEPS = 10
-
-_T = TypeVar("_T")
 
 
 def check_timeouts(connect_timeout: float | None, heartbeat: float | None) -> None:
@@ -107,7 +105,7 @@ class HostTimer:
             self._call.cancel()
 
 
-async def wait_for_host(answer: Deferred[_T], clock: IReactorTime, seconds: float) -> _T:
+async def wait_for_host[T](answer: Deferred[T], clock: IReactorTime, seconds: float) -> T:
     """Wait for *answer*, and cancel it after *seconds* of a `HostTimer`."""
     timer = HostTimer()
     timer.start(clock, seconds, answer.cancel)
