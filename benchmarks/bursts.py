@@ -1,7 +1,5 @@
 """Measure the time and the loss of many events on real agents: ``python -m benchmarks.bursts``."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Measure how long silent agents delay a call: ``python -m benchmarks.failover``."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

@@ -6,8 +6,6 @@ One socket speaks memberlist's protocol for all fake members, each of which has 
 The messages are those of memberlist's ``net.go``.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

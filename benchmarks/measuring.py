@@ -1,7 +1,5 @@
 """Clocks and tables for all benchmarks."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import sys

@@ -4,8 +4,6 @@ List the live members with `Client`, send a ``hello`` event, and watch until it 
     python client_commands.py
 """
 
-from __future__ import annotations
-
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import react
 

@@ -7,8 +7,6 @@ If the agent dies, it connects to the next one and compares the members. A membe
 does not list becomes "unknown": it has failed, or the agent has restarted and not rejoined yet.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

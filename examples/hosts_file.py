@@ -7,8 +7,6 @@ When members join or leave, it writes the file again and runs the command. It ne
 ``pip install jinja2``.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

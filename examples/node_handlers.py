@@ -10,8 +10,6 @@ The state file is optional. With it, a replayed deploy is also skipped after a r
 program.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import sys

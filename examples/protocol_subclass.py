@@ -7,8 +7,6 @@ Send an event with ``serf event deploy v2``. If your agents run ``-event-handler
 those to txserf, because the end of this stream can crash them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.interfaces import IConnector, IReactorTime

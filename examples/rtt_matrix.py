@@ -4,8 +4,6 @@ Print the estimated round trips between all members, in milliseconds.
     python rtt_matrix.py
 """
 
-from __future__ import annotations
-
 from twisted.internet.defer import gatherResults
 from twisted.internet.interfaces import IReactorCore
 from twisted.internet.task import react

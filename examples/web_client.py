@@ -11,8 +11,6 @@ request.
 It needs treq.
 """
 
-from __future__ import annotations
-
 import sys
 
 from treq.client import HTTPClient

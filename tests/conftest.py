@@ -5,8 +5,6 @@ Tests that use an agent, and all tests in the two folders named ``real``, get th
 automatically. All tests in ``tests/integration/applications`` get the mark ``slow_or_extra``.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections.abc import Iterator

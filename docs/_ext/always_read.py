@@ -4,8 +4,6 @@ Read every page in every build, so that what comes from the code is always curre
 Sphinx would skip an unchanged page. It does not know the modules behind a table, or their imports.
 """
 
-from __future__ import annotations
-
 from sphinx.application import Sphinx
 from sphinx.util.typing import ExtensionMetadata
 

@@ -1,7 +1,5 @@
 """Let all pages and docstrings refer to public classes and functions by their short names."""
 
-from __future__ import annotations
-
 from docutils import nodes
 from sphinx.addnodes import pending_xref
 from sphinx.application import Sphinx

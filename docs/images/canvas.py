@@ -1,7 +1,5 @@
 """The style that all figures share, and the shapes that ``figures.py`` draws with Matplotlib."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -11,8 +11,6 @@ link to a new name, Sphinx reports that its target is not found. Then install De
         twisted-api=/usr/share/doc/twisted-doc/html/api/objects.inv
 """
 
-from __future__ import annotations
-
 import runpy
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The program in docs/partitions.rst names the members that are gone, and no others."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred

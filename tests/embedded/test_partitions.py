@@ -1,7 +1,5 @@
 """Partitions of an embedded cluster: failures, health scores and missed events."""
 
-from __future__ import annotations
-
 from tests.helpers.cluster_case import RawClient, RPCTestCase
 from tests.helpers.loop_cases import case
 from txserf.embedded import EmbeddedCluster

@@ -1,7 +1,5 @@
 """Embedded agents on real ports."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

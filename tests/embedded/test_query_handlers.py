@@ -1,7 +1,5 @@
 """The functions that `EmbeddedAgent.handle_query` registers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

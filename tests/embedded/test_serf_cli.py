@@ -1,7 +1,5 @@
 """The ``serf`` program works on embedded agents."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

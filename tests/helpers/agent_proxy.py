@@ -1,7 +1,5 @@
 """A proxy in front of a real agent, and the ports on which such servers listen."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

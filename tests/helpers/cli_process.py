@@ -1,7 +1,5 @@
 """Run the command ``txserf`` in a separate process, with pipes or in a terminal."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

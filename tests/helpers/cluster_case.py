@@ -1,7 +1,5 @@
 """Base classes for tests of embedded clusters under a `Clock`, and a minimal RPC client."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

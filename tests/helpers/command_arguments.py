@@ -1,7 +1,5 @@
 """Valid arguments, for tests that try every command."""
 
-from __future__ import annotations
-
 from typing import Any
 
 #: The required arguments of each command that has some.

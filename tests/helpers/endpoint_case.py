@@ -1,7 +1,5 @@
 """The base class for tests of endpoints, with a reactor that records connection attempts."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

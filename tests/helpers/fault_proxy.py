@@ -1,7 +1,5 @@
 """A proxy between clients and an agent that injects faults, over TCP or in memory."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The faults of a connection, and the `Pipe` that applies them to one direction."""
 
-from __future__ import annotations
-
 import enum
 import random
 from collections import deque

@@ -1,7 +1,5 @@
 """A temporary folder for a test case."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

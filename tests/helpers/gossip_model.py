@@ -6,8 +6,6 @@ they sync with it. The rules are those of ``handleUserEvent`` in Serf's ``serf/s
 ``MergeRemoteState`` in ``serf/delegate.go``.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from twisted.internet.protocol import Protocol

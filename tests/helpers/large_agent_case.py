@@ -1,7 +1,5 @@
 """The base class for tests with more members than an embedded cluster can simulate."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tests.helpers.fakes import MEMBER

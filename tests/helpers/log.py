@@ -1,7 +1,5 @@
 """Record what is logged during a test case."""
 
-from __future__ import annotations
-
 from twisted.logger import ILogObserver, LogEvent, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer

@@ -1,7 +1,5 @@
 """Say which case of a loop has failed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

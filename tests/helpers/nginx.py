@@ -1,7 +1,5 @@
 """A real nginx in front of txserf, configured as the manual says."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

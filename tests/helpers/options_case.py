@@ -1,7 +1,5 @@
 """The base class for tests that load options in a temporary directory."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Run any program beside real agents, and wait for its output."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

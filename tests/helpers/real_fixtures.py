@@ -1,7 +1,5 @@
 """The fixtures of both folders named ``real``. They close what they have made after each test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Random histories of events, restarts and partitions, and what a router makes of them."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from pathlib import Path

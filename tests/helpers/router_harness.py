@@ -1,7 +1,5 @@
 """Routers on real agents, with handlers that a test can wait for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

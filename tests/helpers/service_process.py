@@ -1,7 +1,5 @@
 """`txserf run` in a separate process, for tests on real agents."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

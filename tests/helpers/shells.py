@@ -1,7 +1,5 @@
 """For tests that depend on which shell /bin/sh is."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """An endpoint behind which ``tags`` takes as long, or fails, as in a large cluster."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The base class for tests of templates."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NoReturn
 

@@ -1,7 +1,5 @@
 """Set the clock of a real reactor forward."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Give the tests, and the programs that they start, the same settings on every machine."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

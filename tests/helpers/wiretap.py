@@ -1,7 +1,5 @@
 """An endpoint that shows what a client and its agent exchange."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.interfaces import IStreamClientEndpoint

@@ -1,7 +1,5 @@
 """The errors: their bases, attributes and texts, and that none shows a key."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import pickle

@@ -1,7 +1,5 @@
 """The tests themselves are arranged as ``docs/developing.rst`` says."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Twisted finds the plugins of an installed txserf. ``.ci/release`` tests this for the wheel."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Trial tests that time out, or do not wait for their cleanup. Each runs in a new process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

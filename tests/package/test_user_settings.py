@@ -1,7 +1,5 @@
 """The settings of the user do not reach the tests."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

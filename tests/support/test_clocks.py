@@ -1,7 +1,5 @@
 """The clock of a reactor, and the time of day."""
 
-from __future__ import annotations
-
 import time
 
 from twisted.internet.interfaces import IReactorCore

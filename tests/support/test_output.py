@@ -1,7 +1,5 @@
 """Standard output and standard error that nobody reads."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """A check with an ``&>`` that dash would misread runs in bash."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

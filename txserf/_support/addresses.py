@@ -1,7 +1,5 @@
 """TCP ports, and addresses as text."""
 
-from __future__ import annotations
-
 import re
 
 MAX_PORT = 65535

@@ -1,7 +1,5 @@
 """Checks of what a program passes."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A clock that is never set back, and the time of day that goes with it."""
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -1,7 +1,5 @@
 """Follows symbolic links, and finds those that are not safe to follow."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Write to standard output and standard error without blocking the reactor."""
 
-from __future__ import annotations
-
 import io
 import os
 import threading

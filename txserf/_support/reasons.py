@@ -1,7 +1,5 @@
 """The reasons of failures as text, for logs and error messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

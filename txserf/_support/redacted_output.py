@@ -6,8 +6,6 @@ killed may have written only ``key: s3cre``, which does not contain the key. So 
 be incomplete also loses the end of its last line.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 #: How many bytes of a script's output are kept: the last ones.

@@ -1,7 +1,5 @@
 """The rule for signals that stop a program: the first one cleans up, and the second does not."""
 
-from __future__ import annotations
-
 import time
 
 # Seconds in which a signal only repeats the first one. Programs such as timeout(1) send it twice.

@@ -1,7 +1,5 @@
 """Hosts that the private reactor can connect to."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import cast
 

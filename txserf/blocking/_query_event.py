@@ -1,7 +1,5 @@
 """Queries that any thread can answer."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

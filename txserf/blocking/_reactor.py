@@ -6,8 +6,6 @@ This is the only module of `txserf.blocking` that uses private names of Twisted:
 newest Twisted.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import sys

@@ -5,8 +5,6 @@ Agents hold back member events, and user events with ``coalesce=True``, until a 
 without another one. They wait at most three seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from txserf._core.rpc.model import Member, MemberEvent, MemberStatus, UserEvent

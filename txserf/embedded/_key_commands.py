@@ -4,8 +4,6 @@ The commands that list and change the keys of all nodes.
 Like Serf (``serf/keymanager.go``), an agent sends a key command to all nodes as an internal query.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The keys with which a node encrypts its gossip."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 

@@ -1,7 +1,5 @@
 """The size of messages in Serf's gossip, and their limits in bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -6,8 +6,6 @@ memberlist, knows which nodes are reachable. The upper one knows which nodes int
 distinguishes a leave from a failure.
 """
 
-from __future__ import annotations
-
 import attrs
 from msgspec.structs import replace
 

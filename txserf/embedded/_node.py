@@ -1,7 +1,5 @@
 """The hosts of the simulated network, and the nodes that run on them."""
 
-from __future__ import annotations
-
 import enum
 import ipaddress
 import random

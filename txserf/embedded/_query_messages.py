@@ -1,7 +1,5 @@
 """The messages of a query, as they travel between nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import attrs

@@ -1,7 +1,5 @@
 """The base class for tests that run commands in memory, on an embedded cluster and a `Clock`."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """What the tests of ``txserf query`` share."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.internet.defer import Deferred

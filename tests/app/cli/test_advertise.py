@@ -1,7 +1,5 @@
 """``txserf advertise``: when the tags are set and withdrawn."""
 
-from __future__ import annotations
-
 import json
 
 from twisted.internet.defer import CancelledError, Deferred

@@ -1,7 +1,5 @@
 """The commands that show or change the agent and its node."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import succeed
 
 from tests.app.cli.cli_case import CliCase

@@ -1,7 +1,5 @@
 """Long-running commands can be started before their agent."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError
 
 from tests.app.cli.cli_case import CliCase

@@ -1,7 +1,5 @@
 """In a large cluster, a message names only the first members, unless it is the only record."""
 
-from __future__ import annotations
-
 import json
 
 from tests.app.cli.cli_case import CliCase

@@ -1,7 +1,5 @@
 """``txserf members --watch``, in a pipe and on a terminal."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

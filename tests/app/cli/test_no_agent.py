@@ -1,7 +1,5 @@
 """How commands fail if no agent answers."""
 
-from __future__ import annotations
-
 from twisted.internet.error import ConnectionRefusedError
 
 from tests.app.cli.cli_case import CliCase

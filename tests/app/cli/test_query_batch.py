@@ -1,7 +1,5 @@
 """``txserf query --batch``: the order of a rollout, and what stops it."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.internet.defer import CancelledError

@@ -1,7 +1,5 @@
 """``txserf query --batch``: members change their tags, leave or join during a rollout."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.app.cli.cli_case import StartedCommand

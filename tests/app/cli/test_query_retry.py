@@ -1,7 +1,5 @@
 """``txserf query --batch --retry``: a member that gossip has missed is asked again."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.app.cli.cli_case import CliCase, StartedCommand

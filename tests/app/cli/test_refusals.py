@@ -1,7 +1,5 @@
 """Names, tags and payloads that no command sends."""
 
-from __future__ import annotations
-
 from tests.app.cli.cli_case import CliCase
 
 

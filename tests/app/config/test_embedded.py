@@ -1,7 +1,5 @@
 """``--embedded`` acts only on the handlers and files that were meant for the simulation."""
 
-from __future__ import annotations
-
 from tests.helpers.loop_cases import case
 from tests.helpers.options_case import OptionsCase
 from txserf._app.config.settings import ConfigError

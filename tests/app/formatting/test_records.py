@@ -1,7 +1,5 @@
 """Records as lines of text, and as JSON objects."""
 
-from __future__ import annotations
-
 import io
 import json
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Run ``twistd``, ``twist`` or other Python code in a new process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``txserf run --check-config`` loads the configuration, and starts nothing."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from pathlib import Path

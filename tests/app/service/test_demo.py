@@ -1,7 +1,5 @@
 """The events that ``--embedded`` simulates."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

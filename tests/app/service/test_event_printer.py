@@ -1,7 +1,5 @@
 """Following a cluster: the lines that are written, and their order."""
 
-from __future__ import annotations
-
 import math
 
 from tests.helpers.fakes import MEMBER, user_event

@@ -1,7 +1,5 @@
 """The log as JSON: a flat object on each line, whatever is logged."""
 
-from __future__ import annotations
-
 import io
 import json
 import signal

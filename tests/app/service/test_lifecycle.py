@@ -1,7 +1,5 @@
 """The order in which services start and stop."""
 
-from __future__ import annotations
-
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase

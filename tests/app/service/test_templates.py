@@ -1,7 +1,5 @@
 """Running templates, and replacing them during a reload."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -4,8 +4,6 @@ A headless Firefox, with the interface of `tests.app.web.browser`.
 The reactor controls it with WebDriver BiDi over a WebSocket, so it needs no driver program.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

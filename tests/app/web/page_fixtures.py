@@ -1,7 +1,5 @@
 """The fixtures of the tests of the page in a browser."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Responses to generated requests conform to ``docs/openapi.json``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module

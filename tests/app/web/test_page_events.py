@@ -1,7 +1,5 @@
 """The page in a real browser: the list of events, and a member's panel."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

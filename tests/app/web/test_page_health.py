@@ -1,7 +1,5 @@
 """The page in a real browser: the headline, the tiles and the timeline."""
 
-from __future__ import annotations
-
 import itertools
 import time
 

@@ -1,7 +1,5 @@
 """The base class for tests of ``--http``: a site on an embedded cluster, requested in memory."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """``clientFromString("serf:...")`` makes endpoints that share a view."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """A `ServiceAgent` sends each request to the next member whose tag is the host of the URL."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

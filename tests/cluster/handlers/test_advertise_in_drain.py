@@ -1,7 +1,5 @@
 """Tags that a program advertises while its handlers finish at the reactor's shutdown."""
 
-from __future__ import annotations
-
 from tests.helpers.fakes import StoppableClock
 from tests.helpers.router_case import RouterCase
 

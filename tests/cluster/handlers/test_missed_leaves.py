@@ -1,7 +1,5 @@
 """With a state file, a router reports the members that have left while it was not running."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

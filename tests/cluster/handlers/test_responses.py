@@ -1,7 +1,5 @@
 """``report_status=True``: the answers that say how a handler has ended."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 

@@ -1,7 +1,5 @@
 """The handlers of an event."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from txserf import MemberEvent, Router, UserEvent

@@ -1,7 +1,5 @@
 """A view distinguishes an isolated agent from real failures, and switches to a better agent."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

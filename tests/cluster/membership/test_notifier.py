@@ -1,7 +1,5 @@
 """A view notifies its listeners, and wakes the calls that wait for members."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.internet.defer import CancelledError, Deferred

@@ -1,7 +1,5 @@
 """`Ring`: the same owners everywhere, and few keys that move."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A view stays correct across reconnects and failed snapshots."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

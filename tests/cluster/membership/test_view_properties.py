@@ -1,7 +1,5 @@
 """After any sequence of faults, a view agrees with its agent, and so do its listeners."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from hypothesis.stateful import (
     RuleBasedStateMachine,

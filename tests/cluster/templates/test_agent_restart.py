@@ -1,7 +1,5 @@
 """A running template keeps the peers that its agent has forgotten in a restart."""
 
-from __future__ import annotations
-
 from tests.helpers.template_case import TemplateCase
 from tests.helpers.view_case import EVENT_DELAY
 

@@ -1,7 +1,5 @@
 """No file is written from the partial list of an agent that is still learning its cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

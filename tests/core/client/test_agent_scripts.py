@@ -5,8 +5,6 @@ The tests of `Serf` show how long the wait lasts. Here, the agent does not answe
 which therefore ends after a second.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 import warnings

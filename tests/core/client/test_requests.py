@@ -1,7 +1,5 @@
 """The fluent API's classes for requests, responses and records."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

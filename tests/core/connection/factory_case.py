@@ -1,7 +1,5 @@
 """The base class for tests of `SerfClientFactory` in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

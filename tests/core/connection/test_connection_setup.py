@@ -1,7 +1,5 @@
 """``connectionReady`` sets a connection up, and a connection whose setup fails is dropped."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

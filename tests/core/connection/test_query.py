@@ -1,7 +1,5 @@
 """A query of `SerfProtocol` gives you all its records, or fails."""
 
-from __future__ import annotations
-
 import gc
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """`FactoryService` starts and stops a factory, and starts it again after it has given up."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from tests.core.connection.factory_case import FactoryCase

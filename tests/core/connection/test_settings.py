@@ -1,7 +1,5 @@
 """A factory reports invalid settings, also if they are not arguments."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Any

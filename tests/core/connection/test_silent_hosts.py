@@ -1,7 +1,5 @@
 """Hosts that neither answer nor refuse, and hosts that are only slow."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

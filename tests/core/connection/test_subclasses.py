@@ -1,7 +1,5 @@
 """Subclasses see the same calls as those of Twisted's own ``ReconnectingClientFactory``."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import math

@@ -1,7 +1,5 @@
 """``SerfProtocol.tags()`` repairs the agent's tags file, and accepts a slow broadcast."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError
 
 from tests.core.connection.protocol_case import ProtocolCase

@@ -1,7 +1,5 @@
 """The RPC key of a host with TLS is never sent as plain text."""
 
-from __future__ import annotations
-
 from typing import NoReturn
 
 from twisted.internet.endpoints import clientFromString

@@ -1,7 +1,5 @@
 """A program can learn why a factory has no connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from unittest import mock
 

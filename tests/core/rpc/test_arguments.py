@@ -1,7 +1,5 @@
 """Checks of arguments: seconds, nanoseconds, counts, and suggestions for unknown words."""
 
-from __future__ import annotations
-
 import math
 from decimal import Decimal
 

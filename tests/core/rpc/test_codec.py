@@ -1,7 +1,5 @@
 """The codec: splitting bytes into objects, decoding them, and encoding requests."""
 
-from __future__ import annotations
-
 import tracemalloc
 from typing import Any
 

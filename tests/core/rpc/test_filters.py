@@ -1,7 +1,5 @@
 """Serf's event filters: their grammar, and the events that they match."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.loop_cases import case

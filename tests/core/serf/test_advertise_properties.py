@@ -4,8 +4,6 @@ In any order of advertising, withdrawing and lost connections, the node has the 
 A scenario is a list of steps. Each step names a method of `Scenario`, and a number to pass to it.
 """
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure

@@ -1,7 +1,5 @@
 """A constant is read when it is used, and an argument always beats it."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

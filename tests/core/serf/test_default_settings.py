@@ -4,8 +4,6 @@ The promises of the manual about failover, without any tuned timeout.
 A paused agent is frozen, and an `Endpoint` that nobody accepts is a dead machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

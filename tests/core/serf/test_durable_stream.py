@@ -1,7 +1,5 @@
 """A stream whose filter changes. For a while, the agent sends every event twice."""
 
-from __future__ import annotations
-
 from tests.helpers.fakes import user_event
 from tests.helpers.serf_case import SerfCase
 from txserf import Gap, UserEvent

@@ -1,7 +1,5 @@
 """A log stream delivers every line once, also after a loss."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.helpers.fakes import reply

@@ -1,7 +1,5 @@
 """Changes of the tags and of the keyring take effect in the order of the calls."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

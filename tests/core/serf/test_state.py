@@ -1,7 +1,5 @@
 """The state of a `Serf`, and its listeners."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Every wait for an agent times out, and reports why there is no connection."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

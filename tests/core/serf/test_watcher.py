@@ -1,7 +1,5 @@
 """Everything that follows the members of a `Serf` shares one poll, and opens no stream."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextvars import ContextVar
 from typing import Any

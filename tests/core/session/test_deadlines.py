@@ -1,7 +1,5 @@
 """Deadlines: any number of them share one timer of the reactor."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """With several hosts, ``tags``, ``leave`` and most joins reach only the first one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Every command, against agents that never carry it out: none opens connections in a loop."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import weakref

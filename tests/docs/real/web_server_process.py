@@ -1,7 +1,5 @@
 """A web server that answers with the name of its member, in a process that a test can kill."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

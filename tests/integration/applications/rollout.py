@@ -1,7 +1,5 @@
 """A rolling restart in classic Twisted: callbacks and ``inlineCallbacks``, without ``async``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from typing import Any
 

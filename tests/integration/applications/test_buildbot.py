@@ -1,7 +1,5 @@
 """``examples/applications/buildbot/`` in Buildbot."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

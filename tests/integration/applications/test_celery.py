@@ -1,7 +1,5 @@
 """``examples/applications/tasks.py`` in a prefork worker of Celery."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``examples/applications/flask`` in gunicorn."""
 
-from __future__ import annotations
-
 import runpy
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An application without ``async``, tested with trial, and as a daemon on real agents."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Generator, Iterator

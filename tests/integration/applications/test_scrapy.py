@@ -1,7 +1,5 @@
 """``examples/applications/serf_middleware.py`` in Scrapy."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``examples/applications/node.tac`` in twistd."""
 
-from __future__ import annotations
-
 import json
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The same test for the examples of Flask and Django, in ``gunicorn --preload``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The fixtures of this folder. Each test runs twice: on real agents and on embedded ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Joining, leaving and failing, and the member events about it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """User events and streams."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The key commands."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Members, their filters, tags, coordinates and statistics."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The log stream of ``monitor``."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Queries, their filters and records, and responses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Handshake, auth, and the decoding of requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

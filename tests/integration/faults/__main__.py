@@ -1,7 +1,5 @@
 """Repeat the random tests of this folder with other seeds."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -6,8 +6,6 @@ is killed and restarted, too. Every number that reached it must be in the file e
 it arrived while the test ended the service or its connection.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import random

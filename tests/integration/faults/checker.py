@@ -1,7 +1,5 @@
 """Checks that Deferreds fire once and in time, and that errors and logs reveal no keys."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, Awaitable, Callable
 
 import attrs

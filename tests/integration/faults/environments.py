@@ -1,7 +1,5 @@
 """Where workloads run: on an embedded cluster under a `Clock`, or on a real agent."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Random values and invalid bytes for the fuzzers."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Two fuzzers: a hostile agent against txserf, and a hostile client against an embedded agent."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from collections.abc import Callable

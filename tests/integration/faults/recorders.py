@@ -1,7 +1,5 @@
 """Records the requests of clients and the events of an agent, without using any code of txserf."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

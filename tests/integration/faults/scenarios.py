@@ -1,7 +1,5 @@
 """Combines workloads, faults and agents into test runs. The same seed repeats a run."""
 
-from __future__ import annotations
-
 import functools
 import random
 from collections.abc import Coroutine, Iterator

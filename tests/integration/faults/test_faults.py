@@ -5,8 +5,6 @@ These tests always use the same seed. ``python -m tests.integration.faults`` rep
 other seeds.
 """
 
-from __future__ import annotations
-
 import gc
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The tools of this folder: faults really happen, and violations are really found."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock

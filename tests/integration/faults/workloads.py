@@ -1,7 +1,5 @@
 """The operations that the tests run on a `Serf` or a `Client` while its connections fail."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Test txserf with real agents on a private network that fails. This does not need root."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -1,7 +1,5 @@
 """A scenario for ``examples/flags.py``."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

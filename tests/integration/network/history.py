@@ -25,8 +25,6 @@ txserf cannot or should not follow its agent at all times, so these cases are ex
 - The member handler has no lag for a member about which the agent's own handler is also wrong.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 

@@ -13,8 +13,6 @@ Every agent has a slow script of its own. After every fault, ``txserf events`` i
 a script runs, which must not make the agent panic.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The checks of the random run notice every broken promise. These tests need no lab."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tests.integration.network.history import History, Sample, find_violations

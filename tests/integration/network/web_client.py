@@ -1,7 +1,5 @@
 """Send one request after the other to the members, and print how each of them ends."""
 
-from __future__ import annotations
-
 import sys
 
 from twisted.internet.interfaces import IReactorTime

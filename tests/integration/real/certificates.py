@@ -1,7 +1,5 @@
 """Certificates, and a TLS proxy in front of a real agent."""
 
-from __future__ import annotations
-
 import datetime
 from ipaddress import ip_address
 

@@ -1,7 +1,5 @@
 """Wait for the responses that a `Client` receives from a real agent."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.helpers.in_reactor import UNUSED_SEQ, Waitable

@@ -1,7 +1,5 @@
 """`tests.helpers.agents`, which starts the agents of all other tests on real agents."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

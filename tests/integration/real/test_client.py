@@ -1,7 +1,5 @@
 """`Client` and `SerfClientFactory` on real agents."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.endpoints import UNIXClientEndpoint, UNIXServerEndpoint
 

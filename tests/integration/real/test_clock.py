@@ -1,7 +1,5 @@
 """The programs of txserf, on a machine whose clock is set back."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

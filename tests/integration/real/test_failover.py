@@ -1,7 +1,5 @@
 """Requests and streams of a `Client` when its agent, or the connection to it, is lost."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """What the agents of ``clusters.toml`` receive: which RPC key, and which commands."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Changes of tags on a real agent that has a tags file and an RPC key."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

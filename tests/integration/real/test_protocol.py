@@ -1,7 +1,5 @@
 """The command methods of `SerfProtocol` on real agents."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The same scenarios in Twisted, asyncio and blocking code, on agents that require an RPC key."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path

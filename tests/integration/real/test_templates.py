@@ -1,7 +1,5 @@
 """`twistd txserf` with templates, as a process on real agents."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A call from a worker thread is not supported, but its request arrives once, with a warning."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable

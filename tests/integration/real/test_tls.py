@@ -1,7 +1,5 @@
 """TLS for a factory and for ``--agent``. ``test_styles.py`` tests it for `txserf.Serf`."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The Protocol and `Client` on real agents. trial also checks that the reactor is left clean."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A view of twelve real agents, of which some die, come back and change their tags."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

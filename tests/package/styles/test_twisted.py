@@ -1,7 +1,5 @@
 """``async with`` for views, streams and routers in a Twisted program."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from tests.helpers.router_case import RouterCase

@@ -1,7 +1,5 @@
 """``txserf query --wait``: what members must match before a rollout continues."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Standard output, whose errors can be told from all others."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

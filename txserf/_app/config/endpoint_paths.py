@@ -1,7 +1,5 @@
 """Lets the paths of certificates in an endpoint string mean what they mean to the system."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -1,7 +1,5 @@
 """The option ``--log-format json``: a log with one flat JSON object per line."""
 
-from __future__ import annotations
-
 import json
 import math
 import signal

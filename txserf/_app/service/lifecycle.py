@@ -1,7 +1,5 @@
 """Start and stop the parts of the service, in somebody's application or in a process of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any

@@ -4,8 +4,6 @@ Recognizes txserf's own queries and events when the agent's stream reports them.
 Such an *echo* can arrive after its request has ended, if the agent was frozen or ran a slow script.
 """
 
-from __future__ import annotations
-
 from twisted.internet.interfaces import IReactorTime
 
 # Seconds for which an echo is expected.

@@ -1,7 +1,5 @@
 """Reads the name and tags of the agent's own node, which scripts find in their environment."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

@@ -1,7 +1,5 @@
 """Answers to queries: how they are shortened, and which one reports the status of a node."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

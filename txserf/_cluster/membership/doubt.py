@@ -1,7 +1,5 @@
 """Why a node must do no jobs now, whatever its ring says. See `ClusterView.owns`."""
 
-from __future__ import annotations
-
 from txserf._cluster.membership.isolation import health_score
 from txserf._core.rpc.peers import counts_live_peer, has_live_peer
 from txserf._core.serf.serf import Serf, parts_of

@@ -15,8 +15,6 @@ So `LossDetector` looks for both signs of a partition. It cannot know whether th
 sent anything, so it also reports a member that has only crashed and returns after 512 events.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import NamedTuple

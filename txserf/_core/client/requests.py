@@ -1,7 +1,5 @@
 """The values of the fluent API: `Request`, `Response` and `Responses`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

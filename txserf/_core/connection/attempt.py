@@ -1,7 +1,5 @@
 """The factory's record of one attempt to connect."""
 
-from __future__ import annotations
-
 import attrs
 
 from txserf._core.connection.protocol import Loss, SerfProtocol

@@ -1,7 +1,5 @@
 """Refuses the TLS certificates that Twisted 26 accepts by mistake."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

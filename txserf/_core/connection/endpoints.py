@@ -1,7 +1,5 @@
 """What Twisted's endpoints and address objects reveal, mostly through private attributes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.python.reflect import qual, safe_repr

@@ -1,7 +1,5 @@
 """`FactoryService`: a factory as a part of a Twisted application."""
 
-from __future__ import annotations
-
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall

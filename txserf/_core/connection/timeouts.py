@@ -5,8 +5,6 @@ The defaults of time limits, how to recognize a timeout, and the timer that wait
 that the constants are read only when they are used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

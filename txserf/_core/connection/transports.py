@@ -1,7 +1,5 @@
 """What txserf needs from a transport, although not every kind of transport offers it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.protocols.policies import WrappingFactory

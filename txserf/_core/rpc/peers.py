@@ -14,8 +14,6 @@ true if the peers are                      none   all left   any failed   any al
 Some read a list of members, and others ``stats``, which may be from another moment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from txserf._core.rpc.model import Member, MemberStatus

@@ -1,7 +1,5 @@
 """The stream of an agent's log lines."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from txserf._core.rpc import commands

@@ -1,7 +1,5 @@
 """``txserf members --watch``: show the members, and then every change."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections import Counter

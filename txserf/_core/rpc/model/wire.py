@@ -1,7 +1,5 @@
 """Turns values back into what an agent sends."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec
