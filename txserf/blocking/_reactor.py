@@ -2,8 +2,7 @@
 A reactor that runs beside the global one.
 
 This is the only module of `txserf.blocking` that uses private names of Twisted:
-``_registerAsIOThread``, ``_poller`` and ``waker.o``. ``.ci/run`` tests it with the oldest and
-newest Twisted.
+``_registerAsIOThread``, ``_poller`` and ``waker.o``.
 """
 
 import os
