@@ -31,12 +31,14 @@ class Agent:
     An agent without a snapshot, which is alone after every start.
 
     :ivar coalesces: whether events reach its clients as coalesced ones do, after their gossip.
+    :ivar is_silent: whether it ignores requests. It still delivers events.
     """
 
     def __init__(self, name: str, clock: Clock) -> None:
         self.name = name
         self.clock = clock
         self.coalesces = False
+        self.is_silent = False
         self.connections: list[Connection] = []
         self.streamed: list[SentEvent] = []  # what it has delivered to its clients
         self.restart()
@@ -103,6 +105,8 @@ class Connection(Protocol):
         self.stream = None
 
     def dataReceived(self, data: bytes) -> None:
+        if self.agent.is_silent:
+            return
         for request in read_requests(data):
             if request.command == "stream":
                 self.stream = request.seq
