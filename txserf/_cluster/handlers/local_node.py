@@ -5,6 +5,7 @@ from collections.abc import Mapping
 import attrs
 
 from txserf._core.connection.hosts import Host
+from txserf._core.rpc.agent_stats import AgentStats, parse_stats
 from txserf._core.serf.serf import Serf
 from txserf._support.processes import ScriptFailed
 from txserf._support.reasons import reason_text
@@ -36,16 +37,14 @@ class LocalNodeCache:
         if self._node is not None and self._serf.why_disconnected is not None:
             return self._node
         try:
-            return self.update(await self._serf.stats(timeout=_STATS_TIMEOUT))
+            return self.update(parse_stats(await self._serf.stats(timeout=_STATS_TIMEOUT)))
         except SerfError as error:
             if self._node is None:
                 message = f"not started: the agent's name is unknown: {reason_text(error)}"
                 raise ScriptFailed(message) from None
             return self._node
 
-    def update(self, stats: Mapping[str, Mapping[str, str]]) -> LocalNode:
+    def update(self, stats: AgentStats) -> LocalNode:
         """Remember and return the node from a reply to ``stats`` that has just arrived."""
-        name = stats.get("agent", {}).get("name", "")
-        tags = stats.get("tags", {})
-        self._node = LocalNode(name, tags, self._serf.connected_host)
+        self._node = LocalNode(stats.node or "", stats.tags, self._serf.connected_host)
         return self._node

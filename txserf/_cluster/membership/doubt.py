@@ -1,6 +1,5 @@
 """Why a node must do no jobs now, whatever its ring says. See `ClusterView.owns`."""
 
-from txserf._cluster.membership.isolation import health_score
 from txserf._core.rpc.peers import counts_live_peer, has_live_peer
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._support.log import Logger
@@ -34,7 +33,7 @@ def find_doubt(serf: Serf, isolated: bool) -> str | None:
 
     # The list can be much older than the ``stats``, so both must have a live peer.
     has_peer = has_live_peer(snapshot.members, snapshot.own_name) and counts_live_peer(stats)
-    if isolated or not has_peer or health_score(stats) >= _DOUBTFUL_SCORE:
+    if isolated or not has_peer or stats.health_score >= _DOUBTFUL_SCORE:
         return _ALONE
     if not 0 <= serf.clock.seconds() - requested_at <= _MAX_STATS_AGE:
         return _OLD_STATS

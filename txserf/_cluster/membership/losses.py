@@ -88,7 +88,7 @@ class LossDetector:
         return None if alone_since is None else Gap(alone_since, now, "join")
 
     def _find_partition(self, snapshot: Snapshot, now: float, resync: Resync) -> Gap | None:
-        event_clock = snapshot.event_clock
+        event_clock = snapshot.stats.event_clock
         if event_clock is None:
             return None
         if not self._readings:

@@ -16,14 +16,17 @@ Some read a list of members, and others ``stats``, which may be from another mom
 
 from collections.abc import Collection, Iterable, Mapping
 
+from txserf._core.rpc.agent_stats import parse_stats
 from txserf._core.rpc.model import Member, MemberStatus
+from txserf.errors import ProtocolError
 
 Stats = Mapping[str, Mapping[str, str]]
 
 
 def knows_only_itself(stats: Stats) -> bool:
     """Return whether an agent counts no peer at all, as before its first join."""
-    return stats.get("serf", {}).get("members") == "1"
+    stats = parse_stats(stats)
+    return stats.members == 1
 
 
 def lists_only_itself(members: Collection[Member]) -> bool:
@@ -45,8 +48,8 @@ def is_standalone(members: Iterable[Member], own_name: str) -> bool:
 
 def may_have_live_peer(stats: Stats) -> bool:
     """Return whether any peer has not left. A failed one counts, because it may be cut off."""
-    members, left = (stats.get("serf", {}).get(name, "") for name in ("members", "left"))
-    return not (members.isdecimal() and left.isdecimal()) or int(members) - int(left) > 1
+    stats = parse_stats(stats)
+    return stats.members is None or stats.left is None or stats.members - stats.left > 1
 
 
 def has_live_peer(members: Iterable[Member], own_name: str) -> bool:
@@ -61,5 +64,7 @@ def counts_live_peer(stats: Stats) -> bool:
 
 def count_alive(stats: Stats) -> int:
     """Return how many members have neither failed nor left, including the agent's own."""
-    counts = stats["serf"]
-    return int(counts["members"]) - int(counts["failed"]) - int(counts["left"])
+    stats = parse_stats(stats)
+    if stats.members is None or stats.failed is None or stats.left is None:
+        raise ProtocolError("stats: the agent does not report how many members it has")
+    return stats.members - stats.failed - stats.left
