@@ -49,10 +49,12 @@ class LossDetector:
     Follows the members and the event clock of an agent. See the module's docstring.
 
     :ivar last_gap_at: when the program last got a gap of any kind. The owner sets this.
+    :ivar returned_at: when a failed member last returned, or a lone agent joined a cluster.
     """
 
     def __init__(self) -> None:
         self.last_gap_at = -math.inf
+        self.returned_at = -math.inf
         self._connection: object = None  # of the last snapshot
         self._alone_since: float | None = None
         self._readings: deque[_Reading] = deque()  # those of the last minute, and one before it
@@ -63,6 +65,7 @@ class LossDetector:
     def update(self, snapshot: Snapshot, now: float, resync: Resync) -> Gap | None:
         """Return the gap that ends now, if any. *resync* is the interval of the snapshots."""
         if join := self._find_join(snapshot, now):
+            self.returned_at = now
             self._readings.clear()  # a lone agent's event clock says nothing about its cluster's
         partition = self._find_partition(snapshot, now, resync)
         if snapshot.connection is self._connection:
@@ -120,6 +123,7 @@ class LossDetector:
                     failed[member.name] = self._readings[0]
             elif member.status is MemberStatus.ALIVE:
                 returned[self._failed[member.name]] = now
+                self.returned_at = now
             else:  # it can also return after a force-leave
                 failed[member.name] = self._failed[member.name]
         self._failed = failed

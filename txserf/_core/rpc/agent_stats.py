@@ -27,6 +27,7 @@ class AgentStats(Mapping[str, Mapping[str, str]]):
     :ivar failed: how many of them have failed.
     :ivar left: how many of them have left.
     :ivar health_score: from 0 for healthy to 7. It grows while the agent's probes get no answer.
+    :ivar member_clock: the LTime of the agent's next join or leave.
     :ivar event_clock: the LTime of the agent's next user event.
     :ivar event_queue: how many user events the agent still has to gossip.
     :ivar has_queued_events: whether it reports any, even if their number is malformed.
@@ -40,6 +41,7 @@ class AgentStats(Mapping[str, Mapping[str, str]]):
     failed: int | None = None
     left: int | None = None
     health_score: int = 0
+    member_clock: int | None = None
     event_clock: int | None = None
     event_queue: int | None = None
     has_queued_events: bool = False
@@ -75,6 +77,7 @@ def parse_stats(reply: Mapping[str, Mapping[str, str]]) -> AgentStats:
         failed=_parse_number(serf.get("failed")),
         left=_parse_number(serf.get("left")),
         health_score=_parse_number(serf.get("health_score")) or 0,
+        member_clock=_parse_number(serf.get("member_time")),
         event_clock=_parse_number(serf.get("event_time")),
         event_queue=_parse_number(serf.get("event_queue")),
         has_queued_events=serf.get("event_queue", "0") != "0",
