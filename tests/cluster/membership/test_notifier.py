@@ -30,15 +30,19 @@ class ListenerTests(ViewCase):
 
     def test_existing_members_arrive_in_the_next_turn_and_before_later_changes(self) -> None:
         view = self.ready_view()
+        self.run_for(EVENT_DELAY)  # so that no earlier update delivers the members
         earlier = self.record_changes(view)
         recorder = ChangeRecorder()
         view.on_change(recorder, existing=True)
         self.assertEqual(recorder.pop_changes(), [])
 
+        self.clock.advance(0)
+        existing = [(name, None, "alive") for name in ("n1", "n2", "n3")]
+        self.assertEqual(recorder.pop_changes(), existing)
+
         self.nodes.fail("n3")
         self.run_for(EVENT_DELAY)
-        existing = [(name, None, "alive") for name in ("n1", "n2", "n3")]
-        self.assertEqual(recorder.pop_changes(), [*existing, ("n3", "alive", "failed")])
+        self.assertEqual(recorder.pop_changes(), [("n3", "alive", "failed")])
         self.assertEqual(earlier.pop_changes(), [("n3", "alive", "failed")])
 
     def test_existing_members_arrive_once_whenever_the_listener_is_added(self) -> None:
