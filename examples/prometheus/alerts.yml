@@ -20,6 +20,8 @@ groups:
             Start its agent, or check its firewall. If it is gone for good, run txserf force-leave
             on a machine that still lists it.
 
+      # If txserf has restarted too, as after a reboot, it cannot know that the agent had peers.
+      # SerfMembersMissing then reports an agent that has not joined.
       - alert: SerfAgentIsolated
         expr: serf_agent_isolated{job="txserf"} == 1
         for: 1m
