@@ -1,4 +1,8 @@
-"""Refuses the TLS certificates that Twisted 26 accepts by mistake."""
+"""
+Refuses the TLS certificates that Twisted 26 accepts by mistake.
+
+Delete this module when ``setup.cfg`` requires a Twisted whose ``_verifyCB`` refuses them itself.
+"""
 
 from contextlib import suppress
 from typing import Any
@@ -33,7 +37,8 @@ def require_alt_name(transport: Any) -> None:
 
 def _refuse_certificate(transport: Any, reason: Failure) -> None:
     """End a TLS connection, and discard the RPC key that waits in its buffer."""
-    # With ``connectSSL()``, the transport is the socket, and TLS is its protocol.
+    # Only the undocumented ``failVerification`` passes a reason on. With ``connectSSL()``, the
+    # transport is the socket, and TLS is its protocol.
     for layer in (transport, getattr(transport, "protocol", None)):
         if fail_verification := getattr(layer, "failVerification", None):
             fail_verification(reason)

@@ -7,6 +7,7 @@ from twisted.protocols.policies import WrappingFactory
 
 def factory_of(transport: Any) -> Any:
     """Return the factory that ``connectTCP()`` or the like has received, or None."""
+    # ``connector`` is not documented, but nothing else leads from a transport to its factory.
     factory: Any = getattr(getattr(transport, "connector", None), "factory", None)
     while isinstance(factory, WrappingFactory):  # as for TLS
         factory = factory.wrappedFactory
