@@ -4,6 +4,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from tests.app.cli.cli_case import StartedCommand
 from tests.app.cli.query_case import RolloutCase
+from txserf import Serf
 
 
 class ChangedTagsTests(RolloutCase):
@@ -218,11 +219,42 @@ class LeaveTests(RolloutCase):
         last_answer.callback("ok")
         return command
 
+    def freeze_our_agent_before_the_last_read(self) -> None:
+        read = Serf.members
+
+        def freeze_and_read(serf: Serf, **options):
+            self.cluster.agents["n1"].pause()
+            return read(serf, **options)
+
+        self.patch(Serf, "members", freeze_and_read)
+
     def test_a_skipped_member_that_is_back_at_the_end_gives_exit_code_3(self) -> None:
         command = self.deploy_while_web2_returns("web")
         self.assertEqual(command.exit_code(within=1), 3)
         self.assert_groups(command, succeeded=["web1", "web3"], skipped=["web2"])
         self.assertIn("skipped web2, which came back; repeat the query", command.errors)
+
+    def test_it_is_noticed_if_the_last_read_of_the_members_takes_four_seconds(self) -> None:
+        command = self.deploy_while_web2_returns("web")
+        self.freeze_our_agent_before_the_last_read()
+        self.advance(4)
+        self.cluster.agents["n1"].resume()
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assertIn("skipped web2, which came back", command.errors)
+
+    def test_the_exit_code_is_3_if_skipped_members_cannot_be_checked_at_the_end(self) -> None:
+        command = self.deploy_while_web2_returns("web")
+        self.freeze_our_agent_before_the_last_read()
+        self.assertEqual(command.exit_code(within=8), 3)
+        self.assert_groups(command, succeeded=["web1", "web3"], skipped=["web2"])
+        self.assertIn("skipped web2, which had left, but could not check", command.errors)
+
+    def test_the_last_read_may_fail_if_nobody_was_skipped(self) -> None:
+        command = self.deploy(batch=3)
+        self.answer.callback("ok")
+        self.freeze_our_agent_before_the_last_read()
+        self.assertEqual(command.exit_code(within=8), 0)
+        self.assert_groups(command, succeeded=["web1", "web2", "web3"])
 
     def test_it_does_not_count_if_it_is_no_longer_selected(self) -> None:
         self.assertEqual(self.deploy_while_web2_returns("db").exit_code(within=1), 0)
