@@ -14,7 +14,7 @@ class TrialReactor(StoppableClock, ReactorBase):  # type: ignore[misc]  # the cl
         super().__init__()
         self.running = True
 
-    def end_test(self):
-        """Cancel all timers."""
-        for timer in list(self.getDelayedCalls()):
+    def end_test(self, keep=()):
+        """Cancel all timers, except for those in *keep*."""
+        for timer in set(self.getDelayedCalls()).difference(keep):
             timer.cancel()
