@@ -13,7 +13,7 @@ from txserf._app.cli.context import CommandContext
 from txserf._app.cli.options import BASIC_FORMATS
 from txserf._app.cli.output import CommandOutput
 from txserf._app.cli.selector import Selector
-from txserf._app.formatting.console import CLEAR_SCREEN, Console, Styled
+from txserf._app.formatting.console import CLEAR_SCREEN, Console, Styled, load_widths
 from txserf._app.formatting.members import MEMBER_HEADER, member_row
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Member
@@ -39,6 +39,7 @@ async def watch_members(context: CommandContext, select: Sequence[str]) -> None:
             f"--watch does not work with -o {output.format}; use table, text, json or jsonl"
         )
 
+    load_widths()
     view = ClusterView(context.serf)
     try:
         if output.console.can_redraw:
