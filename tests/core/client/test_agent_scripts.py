@@ -16,9 +16,10 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.testing import MemoryReactorClock
 
 from tests.core.client.client_case import ClientCase
-from tests.helpers.fakes import StoppableClock, body_of, user_event
+from tests.helpers.fakes import body_of, user_event
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
+from tests.helpers.trial_reactor import TrialReactor
 from txserf import Closed, ConnectionLost, Response, Responses, StopReceiveData
 
 
@@ -27,8 +28,8 @@ def stop_receiving(_: Response) -> None:
 
 
 class ScriptCase(ClientCase):
-    clock_class = StoppableClock
-    clock: StoppableClock
+    clock_class = TrialReactor
+    clock: TrialReactor
 
     #: The filters of the agent's scripts.
     scripts: tuple[str, ...] = ("user:deploy",)
@@ -208,8 +209,7 @@ class OverlapTests(ScriptCase):
 
     def test_the_shutdown_ends_although_trial_has_cancelled_the_timers_of_a_wait(self) -> None:
         self.watch().addErrback(lambda _: None).cancel()
-        for timer in list(self.clock.getDelayedCalls()):
-            timer.cancel()
+        self.clock.end_test()
         shutdown = self.clock.begin_shutdown()
         self.clock.advance(10)
         self.successResultOf(shutdown)
