@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 
 import attrs
 
-from txserf._core.rpc.filters import EventFilter
+from txserf._core.rpc.filters import EventFilter, read_element
 from txserf.errors import ProtocolError
 
 # Serf's numbers have 64 bits. `int` would raise an error for thousands of digits.
@@ -92,9 +92,3 @@ def _parse_number(text: str | None) -> int | None:
     if text is None or not text.isdecimal() or len(text) > _MAX_DIGITS:
         return None
     return int(text)
-
-
-def read_element(element: str) -> EventFilter:
-    """Read ``TYPE:NAME`` without any check, because that is left to the agent."""
-    event_type, _, name = element.partition(":")
-    return EventFilter(event_type, name or None)
