@@ -62,6 +62,10 @@ class Agent:
         if self._accept(event) and not self.coalesces:
             self.heard_at.append(self.clock.seconds())
 
+    def fill_queue(self, count: int) -> None:
+        """Gossip some events that neither move the clock nor reach a client."""
+        self.heard_at += [self.clock.seconds()] * count
+
     def merge(self, peer: Agent, *, replay: bool = True) -> None:
         """Learn what a peer knows. The ``join`` command has no *replay* by default."""
         self.members.update({name: "alive" for name in peer.alive})
