@@ -63,6 +63,18 @@ class RouterTests(TestCase):
 """
 
 
+#: pytest-twisted then shuts down a running reactor at the end, unlike trial.
+STARTS_THE_REACTOR = """
+import pytest_twisted
+from twisted.internet import reactor
+from twisted.internet.task import deferLater
+
+@pytest_twisted.ensureDeferred
+async def test_later():
+    await deferLater(reactor, 0)
+"""
+
+
 #: Tests replace ACTION with a call that they wait for.
 HASTY_TEARDOWN = """
 from twisted.trial.unittest import TestCase
@@ -114,6 +126,15 @@ def test_a_callback_that_is_stuck_after_the_query_gives_one_error(tmp_path: Path
 
 def test_trial_exits_after_a_test_has_timed_out_during_a_drain(tmp_path: Path) -> None:
     assert "TimeoutError" in run_trial(tmp_path, STUCK_HANDLER)
+
+
+def test_pytest_exits_after_a_test_has_timed_out_during_a_drain(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(STUCK_HANDLER + STARTS_THE_REACTOR)
+    command = [sys.executable, "-m", "pytest", "--tb=no", "-p", "no:cacheprovider"]
+    process = subprocess.run(
+        command, cwd=tmp_path, capture_output=True, text=True, timeout=HANG_TIMEOUT
+    )
+    assert "1 failed, 1 passed" in process.stdout
 
 
 def test_trial_exits_if_a_test_has_advertised_and_does_not_wait_for_close(tmp_path: Path) -> None:
