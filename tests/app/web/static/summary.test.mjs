@@ -32,6 +32,13 @@ test("a healthy cluster shows the time since the last failure", () => {
   assert.equal(summary.warning, "");
 });
 
+test("a removed member is named until it returns", () => {
+  const records = [{ type: "member-reap", time: NOW - MINUTE, unlisted: ["db1", "db2"] }];
+  const detail = (...names) => summaryOf(names.map((name) => makeMember(name)), { records }).detail;
+  assert.equal(detail("ops", "db1"), "Removed 1 min ago, not listed by the agent: db2");
+  assert.equal(detail("ops", "db1", "db2"), "No failures for 2 h");
+});
+
 test("a gap leaves open whether members have failed", () => {
   const records = [{ type: "gap", time: NOW - MINUTE }];
   assert.equal(summaryOf(makeMembers(3, "web"), { records }).detail, "No known failures for 2 h");
