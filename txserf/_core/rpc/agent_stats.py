@@ -5,7 +5,7 @@ They are those of ``Agent.Stats`` in Serf's ``cmd/serf/command/agent/agent.go``,
 ``Serf.Stats`` in ``serf/serf.go``.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
 import attrs
 
@@ -17,7 +17,7 @@ _MAX_DIGITS = 20
 
 
 @attrs.frozen(kw_only=True)
-class AgentStats(Mapping[str, Mapping[str, str]]):
+class AgentStats:
     """
     What an agent reports about itself. A value that is missing or malformed has its default.
 
@@ -47,24 +47,12 @@ class AgentStats(Mapping[str, Mapping[str, str]]):
     has_queued_events: bool = False
     scripts: tuple[EventFilter, ...] = ()
     is_embedded: bool = False
-    _reply: Mapping[str, Mapping[str, str]] = attrs.field(factory=dict, eq=False, repr=False)
 
     def require_node(self) -> str:
         """Return `node`, or raise `ProtocolError` if the agent has not reported it."""
         if self.node is None:
             raise ProtocolError("stats: the agent does not report the name of its node")
         return self.node
-
-    # For the readers that still use Serf's keys.
-
-    def __getitem__(self, section: str) -> Mapping[str, str]:
-        return self._reply[section]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._reply)
-
-    def __len__(self) -> int:
-        return len(self._reply)
 
 
 def parse_stats(reply: Mapping[str, Mapping[str, str]]) -> AgentStats:
@@ -84,7 +72,6 @@ def parse_stats(reply: Mapping[str, Mapping[str, str]]) -> AgentStats:
         # Use only the keys (TYPE:NAME), because the values are command lines that may have secrets.
         scripts=tuple(map(read_element, sorted(reply.get("event_handlers", {})))),
         is_embedded=reply.get("runtime", {}).get("version") == "txserf.embedded",
-        reply=reply,
     )
 
 

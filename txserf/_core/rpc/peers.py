@@ -14,18 +14,15 @@ true if the peers are                      none   all left   any failed   any al
 Some read a list of members, and others ``stats``, which may be from another moment.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 
-from txserf._core.rpc.agent_stats import parse_stats
+from txserf._core.rpc.agent_stats import AgentStats
 from txserf._core.rpc.model import Member, MemberStatus
 from txserf.errors import ProtocolError
 
-Stats = Mapping[str, Mapping[str, str]]
 
-
-def knows_only_itself(stats: Stats) -> bool:
+def knows_only_itself(stats: AgentStats) -> bool:
     """Return whether an agent counts no peer at all, as before its first join."""
-    stats = parse_stats(stats)
     return stats.members == 1
 
 
@@ -46,9 +43,8 @@ def is_standalone(members: Iterable[Member], own_name: str) -> bool:
     return not any(each.status in statuses and each.name != own_name for each in members)
 
 
-def may_have_live_peer(stats: Stats) -> bool:
+def may_have_live_peer(stats: AgentStats) -> bool:
     """Return whether any peer has not left. A failed one counts, because it may be cut off."""
-    stats = parse_stats(stats)
     return stats.members is None or stats.left is None or stats.members - stats.left > 1
 
 
@@ -57,14 +53,17 @@ def has_live_peer(members: Iterable[Member], own_name: str) -> bool:
     return any(each.status is MemberStatus.ALIVE and each.name != own_name for each in members)
 
 
-def counts_live_peer(stats: Stats) -> bool:
+def counts_live_peer(stats: AgentStats) -> bool:
     """Return whether an agent counts another member that has neither failed nor left."""
     return count_alive(stats) > 1
 
 
-def count_alive(stats: Stats) -> int:
-    """Return how many members have neither failed nor left, including the agent's own."""
-    stats = parse_stats(stats)
+def count_alive(stats: AgentStats) -> int:
+    """
+    Return how many members have neither failed nor left, including the agent's own.
+
+    :raises ProtocolError: if the agent has not reported all three numbers.
+    """
     if stats.members is None or stats.failed is None or stats.left is None:
         raise ProtocolError("stats: the agent does not report how many members it has")
     return stats.members - stats.failed - stats.left
