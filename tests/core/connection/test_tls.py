@@ -67,7 +67,7 @@ class TLSOptionsTests(PlainConnectionCase):
 
 
 class TLSEndpointTests(PlainConnectionCase):
-    """txserf knows these endpoints by private names, so this also runs on the oldest Twisted."""
+    """txserf knows these endpoints by private names, which a new Twisted may change."""
 
     def setUp(self) -> None:
         super().setUp()
