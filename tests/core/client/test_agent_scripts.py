@@ -80,6 +80,13 @@ class OverlapTests(ScriptCase):
         self.watch()
         self.assertIn("-event-handler script for user:deploy", log.texts[-1])
 
+    def test_it_is_also_found_if_other_stats_are_malformed(self) -> None:
+        log = Log(self)
+        self.client.stream().watch()
+        stats, _ = self.agent.read_requests()
+        self.agent.reply(stats.seq, {"event_handlers": {"user:deploy": "true"}, "runtime": 7})
+        self.assertIn("-event-handler script for user:deploy", log.texts[-1])
+
     def test_a_request_ends_at_its_timeout_and_its_stream_later(self) -> None:
         request = self.client.stream().request(timeout=2)
         self.accept_stream()

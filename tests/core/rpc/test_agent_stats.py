@@ -56,6 +56,11 @@ def test_a_malformed_number_counts_as_missing(text):
     assert stats == AgentStats(node="n1", has_queued_events=True)
 
 
+@pytest.mark.parametrize("value", [None, 7, [], {"arch": None, 1: []}])
+def test_a_malformed_section_spoils_no_other(value):
+    assert parse_stats({**REPLY, "runtime": value}) == parse_stats(REPLY)
+
+
 def test_a_reader_that_needs_the_name_gets_an_error_without_it():
     with pytest.raises(ProtocolError, match="name of its node"):
         parse_stats({}).require_node()

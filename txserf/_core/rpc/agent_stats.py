@@ -55,12 +55,12 @@ class AgentStats:
         return self.node
 
 
-def parse_stats(reply: Mapping[str, Mapping[str, str]]) -> AgentStats:
-    """Parse the result of `Serf.stats`. This never fails."""
-    serf = reply.get("serf", {})
+def parse_stats(reply: Mapping[str, object]) -> AgentStats:
+    """Parse the result of `Serf.stats`, or the body of a raw reply. This never fails."""
+    serf = _read_section(reply, "serf")
     return AgentStats(
-        node=reply.get("agent", {}).get("name"),
-        tags=reply.get("tags", {}),
+        node=_read_section(reply, "agent").get("name"),
+        tags=_read_section(reply, "tags"),
         members=_parse_number(serf.get("members")),
         failed=_parse_number(serf.get("failed")),
         left=_parse_number(serf.get("left")),
@@ -70,9 +70,17 @@ def parse_stats(reply: Mapping[str, Mapping[str, str]]) -> AgentStats:
         event_queue=_parse_number(serf.get("event_queue")),
         has_queued_events=serf.get("event_queue", "0") != "0",
         # Use only the keys (TYPE:NAME), because the values are command lines that may have secrets.
-        scripts=tuple(map(read_element, sorted(reply.get("event_handlers", {})))),
-        is_embedded=reply.get("runtime", {}).get("version") == "txserf.embedded",
+        scripts=tuple(map(read_element, sorted(_read_section(reply, "event_handlers")))),
+        is_embedded=_read_section(reply, "runtime").get("version") == "txserf.embedded",
     )
+
+
+def _read_section(reply: Mapping[str, object], name: str) -> dict[str, str]:
+    """Return the values of a section as text. In a raw reply, they can have any type."""
+    section = reply.get(name)
+    if not isinstance(section, Mapping):
+        return {}
+    return {str(key): str(value) for key, value in section.items() if value is not None}
 
 
 def _parse_number(text: str | None) -> int | None:
