@@ -249,6 +249,16 @@ class LeaveTests(RolloutCase):
         self.assert_groups(command, succeeded=["web1", "web3"], skipped=["web2"])
         self.assertIn("skipped web2, which had left, but could not check", command.errors)
 
+    def test_an_agent_that_has_restarted_alone_cannot_check_them_either(self) -> None:
+        self.hosts = [self.cluster.agents["n1"].endpoint()]
+        command = self.deploy_while_web2_returns("web")
+        self.freeze_our_agent_before_the_last_read()
+        self.advance(1)
+        self.cut_off("n1")
+        self.cluster.restart("n1")
+        self.assertEqual(command.exit_code(within=3), 3)
+        self.assertIn("could not check who is back (the agent has not rejoined", command.errors)
+
     def test_the_last_read_may_fail_if_nobody_was_skipped(self) -> None:
         command = self.deploy(batch=3)
         self.answer.callback("ok")
