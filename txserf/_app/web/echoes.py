@@ -18,18 +18,18 @@ class Echoes:
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
-        self._expected: list[tuple[tuple[str, bytes], float]] = []  # each with its deadline
+        self._expected: list[tuple[tuple[str, bytes, bool], float]] = []  # each with its deadline
 
-    def expect(self, name: str, payload: bytes) -> None:
-        """Expect one echo."""
-        self._expected.append(((name, payload), self._clock.seconds() + _ECHO_TIME))
+    def expect(self, name: str, payload: bytes, coalesce: bool = False) -> None:
+        """Expect one echo. With *coalesce*, it may never come, and a replay must not match it."""
+        self._expected.append(((name, payload, coalesce), self._clock.seconds() + _ECHO_TIME))
 
-    def take(self, name: str, payload: bytes) -> bool:
+    def take(self, name: str, payload: bytes, coalesce: bool = False) -> bool:
         """Return whether this echo is expected, and expect it no longer."""
         now = self._clock.seconds()
         self._expected = [(echo, until) for echo, until in self._expected if until > now]
         for index, (echo, _) in enumerate(self._expected):
-            if echo == (name, payload):
+            if echo == (name, payload, coalesce):
                 del self._expected[index]
                 return True
         return False
