@@ -39,6 +39,15 @@ test("a removed member is named until it returns", () => {
   assert.equal(detail("ops", "db1", "db2"), "No failures for 2 h");
 });
 
+test("a removed member that has returned is not named again after a prune", () => {
+  const records = [
+    { type: "member-reap", time: NOW - 3 * MINUTE, members: ["db1"], unlisted: ["db1"] },
+    { type: "member-join", time: NOW - 2 * MINUTE, members: ["db1"] },
+    { type: "member-reap", time: NOW - MINUTE, members: ["db1"] },
+  ];
+  assert.equal(summaryOf([makeMember("ops")], { records }).detail, "No failures for 2 h");
+});
+
 test("a gap leaves open whether members have failed", () => {
   const records = [{ type: "gap", time: NOW - MINUTE }];
   assert.equal(summaryOf(makeMembers(3, "web"), { records }).detail, "No known failures for 2 h");
