@@ -24,6 +24,14 @@ make_endpoint(Host("127.0.0.1", 7373), MemoryReactorClock(), 1)
 make_endpoint(Host("localhost", 7373), MemoryReactorClock(), 1)
 """
 
+# The same happens if ``twistd --uid`` switches to a user who cannot read Python's own modules.
+FIRST_LOOKUP = f"""
+import socket, txserf
+txserf.Serf("127.0.0.1")
+{DELETE_RELEASE}
+socket.getaddrinfo("127.0.0.1", 7373)
+"""
+
 EVENTS_ON_A_TERMINAL = f"""
 from txserf import UserEvent
 from txserf._app.formatting.console import Console
@@ -45,8 +53,8 @@ with contextlib.suppress(jinja2.UndefinedError):
 
 @pytest.mark.parametrize(
     "program",
-    [FAILOVER, EVENTS_ON_A_TERMINAL, MISTAKE_IN_A_TEMPLATE],
-    ids=["failover", "events", "template"],
+    [FAILOVER, FIRST_LOOKUP, EVENTS_ON_A_TERMINAL, MISTAKE_IN_A_TEMPLATE],
+    ids=["failover", "lookup", "events", "template"],
 )
 def test_what_may_happen_later_needs_no_further_import(program):
     argv = [sys.executable, "-c", program]
