@@ -1,8 +1,9 @@
 // Serf's own Go client, for the comparison.
 //
-//	client ADDRESS IN_FLIGHT CALLS
+//	client ADDRESS IN_FLIGHT
 //
-// Calls members this many times, with IN_FLIGHT calls at the same time, and prints the seconds.
+// For every number on its input, it calls members this many times, with IN_FLIGHT calls at the same
+// time, and prints the seconds.
 package main
 
 import (
@@ -19,12 +20,21 @@ import (
 
 func main() {
 	inFlight, _ := strconv.Atoi(os.Args[2])
-	remaining, _ := strconv.ParseInt(os.Args[3], 10, 64)
 	agent, err := client.NewRPCClient(os.Args[1])
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer agent.Close()
+	for {
+		var count int64
+		if _, err := fmt.Scan(&count); err != nil {
+			return
+		}
+		fmt.Println(turn(agent, inFlight, count).Seconds())
+	}
+}
+
+func turn(agent *client.RPCClient, inFlight int, remaining int64) time.Duration {
 	if _, err := agent.Members(); err != nil { // The first call is not timed.
 		log.Fatal(err)
 	}
@@ -42,5 +52,5 @@ func main() {
 		}()
 	}
 	workers.Wait()
-	fmt.Println(time.Since(start).Seconds())
+	return time.Since(start)
 }
