@@ -4,9 +4,10 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-import pytest
+from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.fakes import MEMBER
+from tests.helpers.loop_cases import case
 from txserf._core.rpc import codec, decoders, member_list
 from txserf._core.rpc.model import Member
 from txserf.errors import ProtocolError
@@ -68,17 +69,19 @@ def outcome(decode: Callable[[bytes], list[Member]], reply: bytes) -> list[Membe
         return str(error)
 
 
-@pytest.mark.parametrize("lists_to_skip", [0, 1, 1000])
-def test_every_reply_gives_the_outcome_of_a_plain_decode(
-    lists_to_skip: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(member_list, "_LISTS_BEFORE_REMEMBERING", lists_to_skip)
-    monkeypatch.setattr(member_list, "_STEP_BYTES", 50)
-    known = member_list.KnownMembers()  # shared, so that a wrong entry would spoil a later reply
-    for seed in range(1000):
-        random = Random(seed)
+class DecoderTests(SynchronousTestCase):
+    def test_every_reply_gives_the_outcome_of_a_plain_decode(self) -> None:
+        self.patch(member_list, "_STEP_BYTES", 50)
+        for lists_to_skip in (0, 1, 1000):
+            self.patch(member_list, "_LISTS_BEFORE_REMEMBERING", lists_to_skip)
+            known = member_list.KnownMembers()  # shared, so that a wrong entry spoils a later reply
+            for seed in range(1000):
+                with case(lists_to_skip, seed):
+                    self.check_reply(Random(seed), known)
+
+    def check_reply(self, random: Random, known: member_list.KnownMembers) -> None:
         reply = make_reply(random)
         decoder = member_list.MemberListDecoder(known, is_filtered=True)
         for end in sorted(random.choices(range(len(reply)), k=random.randrange(8))):
             decoder.feed(bytearray(reply[:end]))
-        assert outcome(decoder.finish, reply) == outcome(decoders.read_members, reply), seed
+        self.assertEqual(outcome(decoder.finish, reply), outcome(decoders.read_members, reply))
