@@ -1,0 +1,9 @@
+# Installs HAProxy and the files of a load balancer. It overwrites no file.
+set -eu
+umask 022
+cd "$(dirname "$0")"
+
+apt-get install -y --no-upgrade haproxy polkitd
+chown txserf:txserf /etc/haproxy /etc/haproxy/haproxy.cfg
+cp -rnv --no-preserve=mode load-balancer/. /
+systemctl daemon-reload
