@@ -14,7 +14,7 @@ view = txserf.aio.ClusterView(serf)
 @asynccontextmanager
 async def lifespan(app):
     async with serf:
-        view.twisted.startService()  # unlike "async with view", this does not wait for an agent
+        view.start()  # unlike "async with view", this does not wait for an agent
         yield
 
 
