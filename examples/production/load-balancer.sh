@@ -1,4 +1,5 @@
 # Installs HAProxy and the files of a load balancer. It overwrites no file.
+# Debian's package starts HAProxy, but with a sample configuration that opens no port.
 set -eu
 umask 022
 cd "$(dirname "$0")"

@@ -3,6 +3,7 @@ set -eu
 umask 022
 cd "$(dirname "$0")"
 
-apt-get install -y iproute2 polkitd
-install -d -o txserf /srv/myapp
+apt-get install -y --no-upgrade iproute2 polkitd
+mkdir -p /srv/myapp
+chown txserf /srv/myapp
 cp -rnv --no-preserve=mode web-server/. /
