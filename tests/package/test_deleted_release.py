@@ -11,7 +11,7 @@ from tests.helpers.agents import holds_in_time
 from tests.helpers.paths import ROOT
 from tests.helpers.program import run_program
 
-pytestmark = pytest.mark.subprocess
+pytestmark = [pytest.mark.subprocess, pytest.mark.usefixtures("with_tls")]
 
 # After this statement, Python finds no further module.
 DELETE_RELEASE = "import sys; sys.meta_path.clear()"
