@@ -15,10 +15,12 @@ if [ ! -s var/lib/serf/keyring ] || [ ! -s etc/txserf/rpc.key ]; then
     exit 1
 fi
 
+# Outside of the pipeline below, so that an error here stops the script.
+token_files=$(sed -En "s|^\s*http-token-file\s*=\s*[\"']/([^\"']+).*|\1*|p" etc/txserf.d/*.toml)
+
 # A pattern ends with * to leave out your backups of the file too.
 exclusions() {
-    printf '%s\n' '*.local.toml*' 'haproxy.cfg*' '50-txserf.rules*'
-    sed -En "s|^\s*http-token-file\s*=\s*[\"']/([^\"']+).*|\1|p" etc/txserf.d/*.toml
+    printf '%s\n' "$token_files" '*.local.toml*' 'haproxy.cfg*' '50-txserf.rules*'
     if ! $is_for_web_server; then
         printf '%s\n' '20-deploys.toml*' 'deploy.sh*' '50-txserf-deploy.rules*'
         printf '%s\n' 'advertise-http.service*' 'advertise-version.service*'
