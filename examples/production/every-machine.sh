@@ -4,7 +4,7 @@ umask 022
 cd "$(dirname "$0")"
 
 apt-get update
-apt-get install -y curl procps
+apt-get install -y curl procps      # the units need them, for example for /bin/kill
 if [ ! -f /etc/systemd/system/serf.service ]; then
     systemctl mask --now serf       # or Debian's package starts an agent without keys
     apt-get install -y serf         # ignore its error "preset failed"
