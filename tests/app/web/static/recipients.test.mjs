@@ -22,10 +22,14 @@ test("whole tags become patterns for the values that the search has found", () =
   assert.equal(nodes, undefined);
 });
 
-test("a few results of a search go by both their tags and their names", () => {
-  const { tags, nodes } = select(makeMembers(2, "web", { tags: { role: "web" } }), "role=web");
-  assert.deepEqual(tags, { role: "web" });
-  assert.deepEqual(nodes, ["web-0", "web-1"]);
+test("a small selection goes by both tags and names, unless it is the whole cluster", () => {
+  const members = makeMembers(2, "web", { tags: { role: "web" } });
+  const selections = [select(members, "role=web"), select(members, "", { role: "web" })];
+  for (const { tags, nodes } of selections) {
+    assert.deepEqual(tags, { role: "web" });
+    assert.deepEqual(nodes, ["web-0", "web-1"]);
+  }
+  assert.equal(select(members, "").nodes, undefined);
 });
 
 test("a search goes by names if patterns cannot select the same members", () => {
@@ -51,7 +55,7 @@ test("members that are not alive are counted if the query is addressed to them",
   const members = ["alive", "failed", "leaving", "unknown", "left"].map((status) => {
     return makeMember(status, { status, tags: { role: "web" } });
   });
-  assert.equal(select(members, "", { role: "web" }).others, 3);
+  assert.equal(select(members, "").others, 3);
 
   const { nodes, others } = select(members, "web");
   assert.deepEqual(nodes, ["alive", "failed"]);
