@@ -1,4 +1,4 @@
-"""The advice for ported templates in docs/templates.rst is true."""
+"""The manual's advice for ported templates, and for JSON, is true."""
 
 import json
 import re
@@ -9,7 +9,7 @@ from tests.helpers.paths import DOCS
 from tests.helpers.template_case import TemplateCase
 from txserf import InvalidRequest
 
-PAGE = (DOCS / "templates.rst").read_text()
+PAGE = (DOCS / "templates.rst").read_text() + (DOCS / "template-recipes.rst").read_text()
 
 
 def block_with_caption(caption: str) -> str:
