@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-import pytest_twisted  # type: ignore[import-untyped]
+import pytest_twisted
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
@@ -19,7 +19,7 @@ def make_router(version_file: Path) -> txserf.Router:  # the code that you want 
     return router
 
 
-@pytest_twisted.ensureDeferred  # type: ignore[untyped-decorator]
+@pytest_twisted.ensureDeferred
 async def test_a_deploy_writes_the_version(serf: txserf.Serf, tmp_path: Path) -> None:
     router = make_router(tmp_path / "version")
     handled: Deferred[txserf.UserEvent] = Deferred()
