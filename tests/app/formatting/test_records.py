@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.app.cli.cli_case import Terminal
 from tests.helpers.loop_cases import case
 from txserf._app.formatting.console import Console
-from txserf._app.formatting.records import ColumnFormatter, as_json, as_text, line_format
+from txserf._app.formatting.records import ColumnFormatter, as_text, line_format
 from txserf._core.rpc.model import (
     Answer,
     Gap,
@@ -24,6 +24,11 @@ from txserf._core.rpc.model import (
 )
 
 WEB = Member.new("n1", "10.0.0.1", tags={"role": "web"})
+
+
+def as_json(record: Any) -> str:
+    """Format a record as ``-o json`` does."""
+    return line_format("json", Console(None), lambda: 0)(record)
 
 
 def member_at(address: str | None) -> Member:
