@@ -17,9 +17,9 @@ from txserf.errors import InvalidHostURL
 @implementer(IStreamClientEndpoint)
 class Endpoint:
     """
-    A host that needs an endpoint of Twisted, as for a UNIX socket. For TLS, use ``Host(tls=)``.
+    An agent that you reach through one of Twisted's endpoints, such as a UNIX socket.
 
-    :param create: receives the private reactor, and returns an `IStreamClientEndpoint`.
+    :param create: receives txserf's reactor, and returns an `IStreamClientEndpoint`.
     :param name: the host in error messages and in the log. Endpoints with the same name count as
         one agent. By default, every endpoint has its own name.
     :param auth_key: the RPC key; the default is ``$SERF_RPC_AUTH``.
