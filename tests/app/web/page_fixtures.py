@@ -7,18 +7,27 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from tests.app.web.browser import Browser
-from tests.app.web.served_page import PageServer
+from tests.app.web.firefox import Firefox
+from tests.app.web.served_page import PageServer, running_browser
 from tests.helpers.in_reactor import wait_for
 from txserf.embedded import EmbeddedCluster
 
 Serve = Callable[..., PageServer]
 
-# With --dist loadgroup, one worker runs all tests of a browser, which therefore starts only once.
-IN_CHROMIUM = pytest.param("chromium", marks=pytest.mark.xdist_group("chromium"))
-IN_FIREFOX = pytest.param("firefox", marks=pytest.mark.xdist_group("firefox"))
-
 #: Runs a test in both browsers. It must not call `Page.send`, whose commands differ.
-also_in_firefox = pytest.mark.parametrize("browser", [IN_CHROMIUM, IN_FIREFOX], indirect=True)
+also_in_firefox = pytest.mark.parametrize(
+    "browser", [Browser, Firefox], ids=["chromium", "firefox"], indirect=True
+)
+
+
+@pytest.fixture(scope="module")
+def browser(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Browser]:
+    """A headless browser, by default Chromium. Where there is none, the test is skipped."""
+    kind = getattr(request, "param", Browser)
+    with running_browser(tmp_path_factory.mktemp("browser"), kind) as running:
+        yield running
 
 
 @pytest.fixture
