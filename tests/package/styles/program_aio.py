@@ -1,12 +1,27 @@
 """A user's program with asyncio. mypy and pyright check it; every ignore marks a mistake."""
 
 import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
 from typing import assert_type
 
 import txserf
 from txserf.aio import ClusterView, JoinError, QueryEvent, Serf, SerfState
 
-router = txserf.Router[Serf]()
+
+class JobRouter(txserf.Router[Serf]):
+    jobs: asyncio.Queue[bytes]
+
+
+@asynccontextmanager
+async def lifespan(router: JobRouter) -> AsyncGenerator[None]:
+    router.jobs = asyncio.Queue()
+    yield
+    await router.serf.event("goodbye")
+
+
+router = JobRouter(lifespan=lifespan)
+txserf.Router[Serf](lifespan=lifespan)  # type: ignore[arg-type]
 
 
 @router.query("name")
