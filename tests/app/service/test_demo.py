@@ -1,5 +1,6 @@
 """The events that ``--embedded`` simulates."""
 
+import cProfile
 from typing import Any
 
 from twisted.internet.task import Clock
@@ -68,6 +69,23 @@ class DemoTests(SynchronousTestCase):
         self.assertEqual(len(updated), 10)
         self.assertEqual(sorted(events[2][1:] + events[3][1:]), updated)
         self.assertEqual(sorted(events[5][1:]), updated)
+
+    def count_calls_of_a_deploy(self, nodes: int) -> int:
+        clock = Clock()
+        cluster = make_cluster(nodes, clock)
+        demo = Demo(
+            cluster, write=self.write, page=lambda: None, on_failure=self.on_failure, reactor=clock
+        )
+        with cProfile.Profile() as profile:
+            demo.startService()
+            while cluster.agents["web-02"].running:
+                clock.advance(0.1)
+        demo.stopService()
+        return sum(entry.callcount for entry in profile.getstats())
+
+    def test_a_deploy_to_ten_times_the_nodes_takes_at_most_twelve_times_the_calls(self) -> None:
+        small = self.count_calls_of_a_deploy(50)
+        self.assertLessEqual(self.count_calls_of_a_deploy(500), 12 * small)
 
     def test_the_demo_works_with_few_nodes(self) -> None:
         for nodes, failing in ((1, 0), (3, 1)):
