@@ -17,16 +17,12 @@ test("invisible and bidirectional characters are escaped", () => {
   assert.equal(format.printable("a\u200bb"), "a\\u200bb");
 });
 
-test("a byte that is not UTF-8 is escaped, and valid characters stay", () => {
-  assert.equal(format.printable("\udcff\udc80 é 😀"), "\\xff\\x80 é 😀");
-  assert.equal(format.printable("\ud800"), "\\ud800");
+test("visible characters of all scripts stay", () => {
+  assert.equal(format.printable("é 😀"), "é 😀");
 });
 
-test("a name keeps its bytes in a URL", () => {
-  assert.equal(format.urlEncode("web 1/&=é"), "web%201%2F%26%3D%C3%A9");
-  assert.equal(format.urlEncode("a\udcffb\udcfe"), "a%ffb%fe");
-  assert.equal(format.urlEncode("\ud800"), "%EF%BF%BD");
-  assert.equal(format.urlEncode(""), "");
+test("a name is a pattern in a URL", () => {
+  assert.equal(format.nameParameter("a 1&é\\xff"), "name=a%201%26%C3%A9%5C%5Cxff");
 });
 
 test("an address has its port, and brackets for IPv6", () => {
