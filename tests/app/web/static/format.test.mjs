@@ -18,7 +18,7 @@ test("invisible and bidirectional characters are escaped", () => {
 });
 
 test("visible characters of all scripts stay", () => {
-  assert.equal(format.printable("é 😀"), "é 😀");
+  assert.equal(format.printable("é 😀 ❤\ufe0f"), "é 😀 ❤\ufe0f");
 });
 
 test("a name is a pattern in a URL", () => {
